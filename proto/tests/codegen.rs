@@ -35,7 +35,6 @@ fn checked_in_code_is_current() {
     series.field[0].type_name = None;
     tonic_prost_build::configure()
         .out_dir(out.path())
-        .bytes(".koios.peer.v1.Chunk.data")
         .bytes(".koios.peer.v1.CopyReply.series")
         .bytes(".koios.peer.v1.HolderRows.rows")
         .bytes(".koios.peer.v1.ReadOrder.additions")

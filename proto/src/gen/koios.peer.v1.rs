@@ -84,17 +84,15 @@ pub struct SelectRequest {
     /// Leave the chunks out.
     #[prost(bool, tag = "3")]
     pub labels_only: bool,
-    /// The asker can read `SelectReply.list`. Nodes before 0.3.0 cannot, and never send it.
+    /// Always set, and not read. Without it, the previous release answers in another form.
     #[prost(bool, tag = "4")]
     pub takes_list: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SelectReply {
-    #[prost(message, repeated, tag = "1")]
-    pub series: ::prost::alloc::vec::Vec<Series>,
     #[prost(message, optional, tag = "2")]
     pub trailer: ::core::option::Option<Trailer>,
-    /// Instead of `series`: with each label only once (`series_wire.rs`).
+    /// The series, with each label only once (`series_wire.rs`).
     #[prost(bytes = "vec", tag = "3")]
     pub list: ::prost::alloc::vec::Vec<u8>,
 }
@@ -112,29 +110,6 @@ pub struct SmallSelectReply {
     /// All series, and the trailer.
     #[prost(message, optional, tag = "1")]
     pub reply: ::core::option::Option<SelectReply>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Series {
-    /// name, value, name, value … in name order.
-    #[prost(string, repeated, tag = "1")]
-    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Replica slot.
-    #[prost(uint32, tag = "2")]
-    pub slot: u32,
-    #[prost(message, repeated, tag = "3")]
-    pub chunks: ::prost::alloc::vec::Vec<Chunk>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Chunk {
-    #[prost(sint64, tag = "1")]
-    pub min_time: i64,
-    #[prost(sint64, tag = "2")]
-    pub max_time: i64,
-    /// Prometheus' chunk encoding number.
-    #[prost(uint32, tag = "3")]
-    pub encoding: u32,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub data: ::prost::bytes::Bytes,
 }
 /// Always sent: what was served and what was not.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -293,25 +268,6 @@ pub struct LabelsReply {
     #[prost(message, optional, tag = "2")]
     pub trailer: ::core::option::Option<Trailer>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportRequest {
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportReply {
-    /// JSON.
-    #[prost(bytes = "vec", tag = "1")]
-    pub body: ::prost::alloc::vec::Vec<u8>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ActRequest {
-    /// JSON.
-    #[prost(bytes = "vec", tag = "1")]
-    pub body: ::prost::alloc::vec::Vec<u8>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ActReply {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteRequest {
     /// The node that is meant, and the start of it that the asker knows.
@@ -559,47 +515,6 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("koios.peer.v1.Peer", "Labels"));
             self.inner.unary(req, path, codec).await
         }
-        /// A node's own part of a cluster-wide report, e.g. its scrape targets.
-        pub async fn report(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/koios.peer.v1.Peer/Report",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("koios.peer.v1.Peer", "Report"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// What a node is to do: its part of what an operator asks of the whole cluster (refused unless the node allows it), and what nodes
-        /// agree on about slots of targets (told, offered, taken).
-        pub async fn act(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ActRequest>,
-        ) -> std::result::Result<tonic::Response<super::ActReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/koios.peer.v1.Peer/Act");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("koios.peer.v1.Peer", "Act"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Pushed samples of which this node keeps one copy.
         pub async fn write(
             &mut self,
@@ -619,7 +534,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("koios.peer.v1.Peer", "Write"));
             self.inner.unary(req, path, codec).await
         }
-        /// A call by name. It replaces Report and Act.
+        /// A call by name.
         pub async fn call(
             &mut self,
             request: impl tonic::IntoRequest<super::CallRequest>,
@@ -731,23 +646,12 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::LabelsRequest>,
         ) -> std::result::Result<tonic::Response<super::LabelsReply>, tonic::Status>;
-        /// A node's own part of a cluster-wide report, e.g. its scrape targets.
-        async fn report(
-            &self,
-            request: tonic::Request<super::ReportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status>;
-        /// What a node is to do: its part of what an operator asks of the whole cluster (refused unless the node allows it), and what nodes
-        /// agree on about slots of targets (told, offered, taken).
-        async fn act(
-            &self,
-            request: tonic::Request<super::ActRequest>,
-        ) -> std::result::Result<tonic::Response<super::ActReply>, tonic::Status>;
         /// Pushed samples of which this node keeps one copy.
         async fn write(
             &self,
             request: tonic::Request<super::WriteRequest>,
         ) -> std::result::Result<tonic::Response<super::WriteReply>, tonic::Status>;
-        /// A call by name. It replaces Report and Act.
+        /// A call by name.
         async fn call(
             &self,
             request: tonic::Request<super::CallRequest>,
@@ -968,92 +872,6 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LabelsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/koios.peer.v1.Peer/Report" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ReportRequest>
-                    for ReportSvc<T> {
-                        type Response = super::ReportReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::report(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/koios.peer.v1.Peer/Act" => {
-                    #[allow(non_camel_case_types)]
-                    struct ActSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ActRequest>
-                    for ActSvc<T> {
-                        type Response = super::ActReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ActRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::act(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ActSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

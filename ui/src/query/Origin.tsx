@@ -71,7 +71,7 @@ export function Fallbacks({ stats }: Pick<QueryAnswer, "stats">) {
 }
 
 export function Origin({ answer }: { answer: QueryAnswer }) {
-  // Behind a load balancer, an older node may have answered, which does not say it.
+  // A downstream Prometheus or Thanos does not say it.
   if (!answer.stats?.sources) return null;
   const { timings, samples, sources, missing = [], cache } = answer.stats;
   const sites = countAnswering(sources.filter(isSite));

@@ -14,7 +14,6 @@ use koios_block_copies::{CopyError, Holdings, SecondCopies};
 use koios_cluster::Member;
 use koios_compact::series_holdings::{SampleRank, ranked_samples};
 use koios_ledger::Event;
-use koios_peer_calls::CallError;
 use koios_runtime::next_tick;
 use parking_lot::Mutex;
 
@@ -113,9 +112,5 @@ async fn ask(setup: &SecondCopies, peer: &Arc<Member>, request: HoldingsRequest)
         return Some(Vec::new());
     }
     let target = (setup.placement.connect)(peer);
-    match tokio::time::timeout(TIMEOUT, holdings::ask(&*target, &request)).await.ok()? {
-        // Versions up to 0.2.0 cannot tell. As among those, the second scrape is taken for granted.
-        Err(CopyError::Peer(CallError::Unknown(_))) => Some(vec![Some(Vec::new()); request.batch.len()]),
-        answer => answer.ok(),
-    }
+    tokio::time::timeout(TIMEOUT, holdings::ask(&*target, &request)).await.ok()?.ok()
 }

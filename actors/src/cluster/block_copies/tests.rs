@@ -30,8 +30,6 @@ struct Taker {
     receiver: CopyReceiver,
     /// Number of parts that still arrive.
     parts: AtomicUsize,
-    /// Whether the node takes streams.
-    streams: AtomicBool,
     /// Corrupts the next part.
     damages: AtomicBool,
     alone: Mutex<Vec<CopyAlone>>,
@@ -45,8 +43,8 @@ impl Taker {
         storage.catalogue.refresh().await.unwrap();
         let receiver =
             CopyReceiver { storage: testing::with_head(storage), local: None, stops: Arc::default() };
-        let (parts, (streams, damages, alone)) = (AtomicUsize::new(usize::MAX), Default::default());
-        Arc::new(Self { dir, receiver, parts, streams, damages, alone, _runtime: runtime })
+        let (parts, (damages, alone)) = (AtomicUsize::new(usize::MAX), Default::default());
+        Arc::new(Self { dir, receiver, parts, damages, alone, _runtime: runtime })
     }
 
     fn on_disk(&self) -> Vec<BlockId> {
@@ -64,29 +62,19 @@ impl CopyTarget for Taker {
         self.receiver.holdings(request.clone()).await
     }
 
-    async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError> {
-        if !self.streams.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
+    async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<(), CopyError> {
         let mut part = file.start.clone();
-        while let Some(data) = parts.recv().await {
-            self.part(&part, &data).await?;
-            part.offset += data.len() as u64;
+        while let Some(mut data) = parts.recv().await {
+            let left = self.parts.load(Ordering::Relaxed).checked_sub(1);
+            self.parts.store(left.ok_or(CopyError::refused("the connection broke off"))?, Ordering::Relaxed);
+            if part.file.starts_with("chunks/") && self.damages.swap(false, Ordering::Relaxed) {
+                data[100] ^= 1;
+            }
+            let bytes = data.len() as u64;
+            self.receiver.part(part.clone(), data).await?;
+            part.offset += bytes;
         }
-        Ok(true)
-    }
-
-    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError> {
-        let left = self.parts.load(Ordering::Relaxed);
-        self.parts.store(
-            left.checked_sub(1).ok_or(CopyError::refused("the connection broke off"))?,
-            Ordering::Relaxed,
-        );
-        let mut data = data.to_vec();
-        if part.file.starts_with("chunks/") && self.damages.swap(false, Ordering::Relaxed) {
-            data[100] ^= 1;
-        }
-        self.receiver.part(part.clone(), data).await
+        Ok(())
     }
 
     async fn end(&self, end: &CopyEnd) -> Result<(), CopyError> {
@@ -111,15 +99,12 @@ async fn what_broke_off_goes_on_and_damage_never_counts() {
     taker.parts.store(1, Ordering::Relaxed);
     assert!(send().await.unwrap_err().to_string().contains("broke off"));
     assert_eq!(taker.on_disk(), [], "a part of a block is none");
-    let sent = stats.bytes.load(Ordering::Relaxed);
-    taker.parts.store(usize::MAX, Ordering::Relaxed);
+    // The first file has arrived.
+    taker.parts.store(file_sizes(&dir).unwrap().len() - 1, Ordering::Relaxed);
     send().await.unwrap();
-    let all: u64 = file_sizes(&dir).unwrap().values().sum();
-    assert_eq!(
-        (taker.on_disk(), stats.bytes.load(Ordering::Relaxed)),
-        (vec![id(1)], all),
-        "{sent} bytes once"
-    );
+    taker.parts.store(usize::MAX, Ordering::Relaxed);
+    let all = stats.bytes.load(Ordering::Relaxed);
+    assert_eq!(taker.on_disk(), [id(1)]);
     assert!(taker.receiver.storage.view().contains_samples_of(id(1)));
     let copy = Block::open(&taker.dir.path().join("bucket").join(id(1).to_string())).unwrap();
     assert_eq!(copy.verify().unwrap().samples, 1000);
@@ -133,23 +118,6 @@ async fn what_broke_off_goes_on_and_damage_never_counts() {
     assert!(why.contains("corrupted") && taker.on_disk() == [id(1)], "{why}");
     send_block(&dir, id(2), &*taker, &*clock, &stats).await.unwrap();
     assert_eq!(taker.on_disk(), [id(1), id(2)]);
-}
-
-#[actix::test]
-async fn a_stream_that_broke_off_goes_on_with_the_missing_files() {
-    let source = tempfile::tempdir().unwrap();
-    write(source.path(), 1);
-    let dir = source.path().join(id(1).to_string());
-    let (taker, stats) = (Taker::open().await, CopyStats::default());
-    let clock = SystemClock::shared();
-    let send = || send_block(&dir, id(1), &*taker, &*clock, &stats);
-    taker.streams.store(true, Ordering::Relaxed);
-    taker.parts.store(1, Ordering::Relaxed);
-    assert!(send().await.unwrap_err().to_string().contains("broke off"));
-    assert_eq!(taker.on_disk(), []);
-    taker.parts.store(file_sizes(&dir).unwrap().len() - 1, Ordering::Relaxed);
-    send().await.unwrap();
-    assert_eq!(taker.on_disk(), [id(1)]);
 }
 
 #[actix::test]

@@ -147,7 +147,6 @@ impl NodeReporter {
                 .newest(1, |event| event.observer == storage.node)
                 .first()
                 .map_or(0, |e| e.at),
-            is_partial: false,
         }
     }
 

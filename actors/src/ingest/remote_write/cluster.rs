@@ -12,7 +12,7 @@ use koios_cluster::{ClusterView, Gossip, Member};
 use koios_heads::HeadViews;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
-use koios_peer_calls::{CallError, PeerCalls, PeerClients, WithData};
+use koios_peer_calls::{PeerCalls, PeerClients, WithData};
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
 use koios_query::request::missing_range::Remedy;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
@@ -123,13 +123,10 @@ impl Cluster for NodeCluster {
     async fn ask(&self, node: &str, request: &LogRequest) -> Result<(LogReply, Vec<u8>), NoReply> {
         let view = self.gossip.view();
         let reply = if node == view.me {
-            self.calls.call::<ReadArrivals>(request).await.map_err(|_| NoReply::Away)
+            self.calls.call::<ReadArrivals>(request).await.map_err(|_| NoReply)
         } else {
-            let node = view.members.get(node).ok_or(NoReply::Away)?;
-            self.peers.call::<ReadArrivals>(node, request, CALL_TIMEOUT).await.map_err(|error| match error {
-                CallError::Unknown(_) => NoReply::NoLog,
-                _ => NoReply::Away,
-            })
+            let node = view.members.get(node).ok_or(NoReply)?;
+            self.peers.call::<ReadArrivals>(node, request, CALL_TIMEOUT).await.map_err(|_| NoReply)
         };
         reply.map(|reply| (reply.header, reply.data))
     }

@@ -6,7 +6,7 @@
 
 mod cluster;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,14 +46,6 @@ struct QueuesReport(Vec<QueueIdentity>);
 
 impl Report for QueuesReport {
     const NAME: &'static str = "remote_write_identities";
-}
-
-/// The same for version 0.2.0.
-#[derive(Serialize, Deserialize)]
-struct PositionsReport(BTreeSet<u64>);
-
-impl Report for PositionsReport {
-    const NAME: &'static str = "remote_write_queues";
 }
 
 /// What the queues need of their node.
@@ -232,7 +224,6 @@ impl RemoteWriteQueues {
     fn announce(&self, queues: &[QueueIdentity]) -> Vec<u64> {
         let (ids, reports) = (self.log.set_queues(queues), self.cluster.calls.reports());
         reports.publish(Some(&QueuesReport(queues.to_vec())));
-        reports.publish(Some(&PositionsReport(queues.iter().map(|queue| queue.position).collect())));
         ids
     }
 
@@ -242,14 +233,7 @@ impl RemoteWriteQueues {
 
     /// The queues of a node, by the ids that they have here.
     fn queues_of(&self, node: &Member) -> Option<Vec<u64>> {
-        let reports = self.cluster.calls.reports();
-        let queues = match reports.get::<QueuesReport>(node) {
-            Some(report) => report.0,
-            None => {
-                reports.get::<PositionsReport>(node)?.0.into_iter().map(QueueIdentity::at_position).collect()
-            }
-        };
-        Some(self.log.ids_of(&queues))
+        Some(self.log.ids_of(&self.cluster.calls.reports().get::<QueuesReport>(node)?.0))
     }
 
     async fn run(self: Arc<Self>, queue: Arc<Queue>) {

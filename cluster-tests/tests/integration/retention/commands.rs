@@ -192,8 +192,8 @@ fn the_command_line_of_thanos_relabels_and_deletes() {
     assert!(run(dir.path(), &args).unwrap_err().contains("replaced"));
 }
 
-/// `bucket retention` marks blocks as the nodes of 0.2.0 do. If `KOIOS_EARLIER_BIN` names that version, the command and
-/// the second node are of it.
+/// `bucket retention` knows no selectors. If `KOIOS_EARLIER_BIN` names the previous release, the command and the second
+/// node are of it.
 #[tokio::test]
 async fn a_retention_of_whole_blocks_deletes_nothing_that_a_selector_keeps() {
     let (dir, range) = (scratch(), (days_ago(30), days_ago(30) + HOUR));

@@ -146,7 +146,7 @@ async fn earlier_and_scraped_data_is_the_default_tenants_and_that_of_thanos_goes
     }
 }
 
-/// A node of an older version cuts one block for all tenants.
+/// A stored block may have the series of several tenants.
 #[tokio::test]
 async fn pushdown_reads_only_the_tenants_series_of_a_mixed_block() {
     let dir = scratch();

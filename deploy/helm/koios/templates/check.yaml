@@ -1,10 +1,6 @@
 {{- /* A hook that gives the new image the new flags and files. If it fails, Helm changes no object of the release. */}}
 {{- $check := .Values.configCheck | default dict }}
-{{- $isOldImage := regexMatch `^0\.[12]\.0$` (.Values.image.tag | default "") }}
-{{- if and $isOldImage (contains "--config.overlay-file" (include "koios.args" .)) }}
-{{- fail "image.tag: a configuration as text needs Koios 0.3.0 or later. Give it as a mapping, or use the chart of that version" }}
-{{- end }}
-{{- if and (dig "enabled" true $check) (not $isOldImage) }}
+{{- if dig "enabled" true $check }}
 {{- $name := printf "%s-check" (include "koios.name" .) }}
 {{- /* The Services and the disruption budget must not select its pod. */}}
 {{- $labels := dict "app.kubernetes.io/name" "koios-check" "app.kubernetes.io/instance" .Release.Name }}

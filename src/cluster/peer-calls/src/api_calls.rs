@@ -14,9 +14,7 @@ use crate::finding::Finding;
 use crate::{Binary, Json};
 
 crate::peer_call! {
-    /// All targets of a node as one JSON object, for nodes before 0.3.0.
-    pub Targets = Read("targets", ()) -> Binary;
-    /// Some of them. The dropped ones are not in the object, but follow it, a line for each.
+    /// Targets of a node, as one JSON object. The dropped ones are not in it, but follow it, a line for each.
     pub SelectedTargets = Read("selected_targets", TargetSelection) -> Binary;
     /// The replica slots that a node scrapes.
     pub Slots = Read("slots", ()) -> Vec<ScrapedSlot>;
@@ -26,13 +24,11 @@ crate::peer_call! {
     pub RelabelSteps = Read("relabel_steps", RelabelStepsRequest) -> Json<Vec<RelabelStep>>;
     /// The settings of a job, in the form of the configuration. A node without the job has no answer.
     pub JobSettings = Read("job_settings", JobSettingsRequest) -> Json<Value>;
-    /// Metadata of metric families for each target, as JSON: `TargetFamilies`, or their entries if either node is of 0.3.0 or
-    /// before.
+    /// Metadata of metric families for each target, as JSON: `TargetFamilies`.
     pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Binary;
     /// Metadata of scraped and pushed metric families.
     pub Metadata = Read("metadata", MetadataRequest) -> Json<BTreeMap<String, Vec<FamilyMetadata>>>;
-    /// Exemplars in the head: an `ExemplarsHeader` and its lines. If either node is of 0.3.0 or before, a JSON list of
-    /// `SeriesExemplars`.
+    /// Exemplars in the head: an `ExemplarsHeader` and its lines.
     pub Exemplars = Read("exemplars", ExemplarsRequest) -> Binary;
     /// Statistics of the head.
     pub Tsdb = Read("tsdb", TsdbRequest) -> Json<TsdbStatus>;
@@ -65,9 +61,7 @@ pub struct TargetSelection {
     pub job: Option<String>,
     /// By job, the digest of the dropped targets that the caller has already.
     pub known_digests: BTreeMap<String, u64>,
-    /// Whether the discovered labels of active targets may follow the object too, as its first `labelLines` lines. Nodes up
-    /// to 0.3.0 neither send nor heed it.
-    #[serde(default)]
+    /// Whether the discovered labels of active targets may follow the object too, as its first `labelLines` lines.
     pub label_lines: bool,
 }
 
@@ -103,8 +97,8 @@ pub struct TargetMetadataRequest {
     pub metric: Option<String>,
     /// Maximum number of entries.
     pub limit: usize,
-    /// Whether the caller reads `TargetFamilies`.
-    #[serde(default)]
+    /// Always true, and not read. Without it, the previous release answers in another form.
+    #[serde(skip_deserializing)]
     pub reads_sets: bool,
 }
 
@@ -131,8 +125,8 @@ pub struct ExemplarsRequest {
     pub start: i64,
     /// Time of the last exemplar, milliseconds.
     pub end: i64,
-    /// The digests of the series that the caller has already. Nodes up to 0.3.0 neither send nor heed them.
-    pub known_digests: Option<BTreeSet<u64>>,
+    /// The digests of the series that the caller has already.
+    pub known_digests: BTreeSet<u64>,
 }
 
 /// The request of `Tsdb`.

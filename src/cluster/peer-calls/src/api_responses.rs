@@ -58,9 +58,6 @@ pub struct FamilyMetadata {
     pub help: String,
     /// Empty if it has none.
     pub unit: String,
-    /// Labels of the target, in a list by target.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<Labels>,
     /// Its name, in a list by target that may have several families.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
@@ -69,7 +66,7 @@ pub struct FamilyMetadata {
 /// The metric families of targets. Most targets of a job have the same ones, so they share a set.
 #[derive(Default, Serialize, Deserialize)]
 pub struct TargetFamilies {
-    /// The families have no `target`.
+    /// The distinct sets.
     pub sets: Vec<Vec<FamilyMetadata>>,
     /// The labels of each target, and the position of its set.
     pub targets: Vec<(Labels, usize)>,

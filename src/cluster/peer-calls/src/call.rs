@@ -187,16 +187,11 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Body for WithData<
     }
 
     fn decode(mut bytes: Vec<u8>) -> serde_json::Result<Self> {
-        let end = first_line_len(&bytes);
+        let end = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
         let header = serde_json::from_slice(&bytes[..end])?;
         bytes.drain(..bytes.len().min(end + 1));
         Ok(Self { header, data: bytes })
     }
-}
-
-/// Number of bytes before the first line break, or of all bytes.
-pub(crate) fn first_line_len(bytes: &[u8]) -> usize {
-    bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len())
 }
 
 /// Why a node does not answer a call. Each variant names the `CallError` that the caller gets.

@@ -6,8 +6,6 @@
 //! repeated once on a new one: others share the connection, and the reason may be theirs. Limit: the size of a response
 //! is that of its request.
 
-use std::collections::HashSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,16 +15,15 @@ use koios_cluster::{KeyRing, Member, Reachability};
 use koios_model::{Clock, NoMemory};
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_client::PeerClient;
-use parking_lot::Mutex;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, TimeoutExpired};
 
 use crate::call::{Body, CallKind, CallRefusal, PeerCall};
-use crate::channels::{ChannelPurpose, PEERS_MAX, PeerChannels};
+use crate::channels::{ChannelPurpose, PeerChannels};
 use crate::health_calls::{self, Health, HealthExchange, HealthRequest, HealthResponse};
 use crate::peer_connector::PeerConnector;
 use crate::protocol::{ExceededLimit, OVERLOADED_HEADER, RESPONSE_BYTES_MAX};
-use crate::{NodeReports, PeerCalls, legacy, peer_auth};
+use crate::{NodeReports, PeerCalls, peer_auth};
 
 /// A peer gets a health call when another call has waited this long for it.
 const CHECK_AFTER: Duration = Duration::from_millis(250);
@@ -78,8 +75,6 @@ pub struct PeerClients {
     reachability: Arc<Reachability>,
     pub(crate) health: HealthExchange,
     pub(crate) channels: PeerChannels,
-    /// Address and generation of the peers that lack the method `Call`.
-    old_peers: Mutex<HashSet<(SocketAddr, u64)>>,
 }
 
 impl PeerClients {
@@ -87,7 +82,7 @@ impl PeerClients {
     pub fn new(ring: Arc<KeyRing>, clock: Arc<dyn Clock>, reach: Arc<Reachability>) -> Self {
         let channels = PeerChannels::new(clock.clone());
         let health = HealthExchange::default();
-        Self { ring, clock, reachability: reach, health, channels, old_peers: Mutex::default() }
+        Self { ring, clock, reachability: reach, health, channels }
     }
 
     /// Opens all connections with `connector`.
@@ -152,9 +147,7 @@ impl PeerClients {
         let messages = encode::<C>(request).map(|call| stream::iter([call]).chain(frames));
         async move {
             let request = self.sign(messages?, timeout);
-            let work = async {
-                found(&node.name, self.send_stream(node, C::KIND.channel(), C::NAME, request).await)
-            };
+            let work = async { found(&node.name, self.send_stream(node, C::KIND.channel(), request).await) };
             decode(&node.name, self.send_once(node, timeout, work).await??)
         }
     }
@@ -163,19 +156,12 @@ impl PeerClients {
         &self,
         node: &Member,
         purpose: ChannelPurpose,
-        name: &str,
         request: Request<impl Stream<Item = pb::CallRequest> + Send + 'static>,
     ) -> Result<Vec<u8>, Status> {
-        if !self.is_old(node) {
-            match self.client(node, purpose).call_stream(request).await {
-                Err(status) if legacy::lacks_method(&status) => {}
-                response => return Ok(response?.into_inner().body),
-            }
-        }
-        Err(CallRefusal::NoAnswer.into_status(name))
+        Ok(self.client(node, purpose).call_stream(request).await?.into_inner().body)
     }
 
-    /// Sends a call once, in the form that `node` understands.
+    /// Sends a call once.
     fn send_call<'a>(
         &'a self,
         node: &'a Member,
@@ -185,26 +171,8 @@ impl PeerClients {
     ) -> BoxFuture<'a, Result<Vec<u8>, Status>> {
         Box::pin(async move {
             let mut client = self.client(node, purpose).max_decoding_message_size(RESPONSE_BYTES_MAX);
-            if !self.is_old(node) {
-                match client.call(self.sign(call.clone(), timeout)).await {
-                    Err(status) if legacy::lacks_method(&status) => self.remember_old(node),
-                    response => return Ok(response?.into_inner().body),
-                }
-            }
-            legacy::send(self, client, call, timeout).await
+            Ok(client.call(self.sign(call.clone(), timeout)).await?.into_inner().body)
         })
-    }
-
-    fn is_old(&self, node: &Member) -> bool {
-        self.old_peers.lock().contains(&(node.record.rpc, node.generation))
-    }
-
-    fn remember_old(&self, node: &Member) {
-        let mut old_peers = self.old_peers.lock();
-        if old_peers.len() >= PEERS_MAX {
-            old_peers.clear();
-        }
-        old_peers.insert((node.record.rpc, node.generation));
     }
 
     /// Has `node` write a copy of pushed samples. All copies may be in `one_zone`. Returns the result, or why the
@@ -249,7 +217,7 @@ impl PeerClients {
         timeout: Duration,
     ) -> Result<Option<HealthResponse>, String> {
         let (addr, mut sent_ns, mut waited) = (node.record.rpc, self.clock.mono_ns(), timeout);
-        let call = encode::<Health>(&Some(request)).map_err(|e| e.to_string())?;
+        let call = encode::<Health>(&request).map_err(|e| e.to_string())?;
         let response = self.send_call(node, ChannelPurpose::Health, &call, SLOW_HEALTH_TIMEOUT * 2);
         let mut response = std::pin::pin!(response);
         let why = loop {
@@ -415,6 +383,8 @@ fn failure(name: &str, status: &Status) -> CallError {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use koios_cluster::{Liveness, NodeRecord};
     use koios_model::SystemClock;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -449,7 +419,7 @@ mod tests {
         let record = NodeRecord::new("z", rpc, rpc);
         let member =
             Member { name: "n".into(), generation: 1, gossip: rpc, liveness: Liveness::Alive, record };
-        let answer = peers.call::<crate::api_calls::Targets>(&member, &(), Duration::from_secs(5)).await;
+        let answer = peers.call::<crate::api_calls::Metrics>(&member, &(), Duration::from_secs(5)).await;
         assert!(matches!(answer, Err(CallError::Unreachable(_))), "{:?}", answer.err());
     }
 

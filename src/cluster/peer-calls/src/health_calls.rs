@@ -3,8 +3,8 @@
 //! Owns one task for each peer that gossip calls alive, with a separate connection. It calls the peer when that is
 //! new, in its round or under suspicion (`health_schedule`), and when another call to it waits or has failed. After a
 //! failure it calls again at once, and then once a second until the peer answers. `koios_cluster::Reachability` decides
-//! what the results mean. Nodes of older versions pass on no reports, so they are called once a second. If they refuse
-//! the call, that counts as an answer too.
+//! what the results mean. A peer whose reports have not come is called once a second. A refusal of the call counts
+//! as an answer too.
 //!
 //! Limits: for each peer one call at a time and one a second; a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
 //! ejected peer, and more in an overloaded cluster (`ResponseTime`). New and ejected peers share `CONNECTING_MAX` permits.
@@ -54,8 +54,8 @@ const IDLE_CHECK_ROUNDS: u64 = 20;
 type CalledPeer = (String, u64, SocketAddr);
 
 crate::peer_call! {
-    /// What waits and what fails at a node. Nodes of version 0.1.0 send no request.
-    pub(crate) Health = Read("health", Option<HealthRequest>) -> HealthResponse;
+    /// What waits and what fails at a node.
+    pub(crate) Health = Read("health", HealthRequest) -> HealthResponse;
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -133,19 +133,15 @@ impl HealthExchange {
 /// Answers the health calls of peers. `report` runs on the network threads, so that the call waits for nothing else.
 pub fn register(calls: &PeerCalls, report: impl Fn() -> HealthReport + Send + Sync + 'static) {
     let exchange = calls.health.clone();
-    calls.register::<Health, _>(move |mut request| {
-        let padding =
-            request.as_mut().map(|request| std::mem::take(&mut request.padding)).unwrap_or_default();
+    calls.register::<Health, _>(move |HealthRequest { versions, unreachable, padding }| {
         let HealthReport { queue, problems } = report();
         let health = NodeHealth { waiting: queue.waiting, oldest_ms: queue.oldest_ms, problems };
         exchange.reports.publish(Some(&health));
-        let reports = request.map_or_else(Vec::new, |request| {
-            let mut named = exchange.named.lock();
-            let room = PEERS_MAX.saturating_sub(named.len());
-            named.extend(request.unreachable.into_iter().take(room));
-            drop(named);
-            exchange.reports.changes_since(request.versions)
-        });
+        let mut named = exchange.named.lock();
+        let room = PEERS_MAX.saturating_sub(named.len());
+        named.extend(unreachable.into_iter().take(room));
+        drop(named);
+        let reports = exchange.reports.changes_since(versions);
         std::future::ready(Ok(HealthResponse { health, reports, padding }))
     });
 }

@@ -22,8 +22,7 @@
 //! let own: LostRanges = calls.call::<Lost>(&request).await?;
 //! ```
 //!
-//! `legacy` lists the name, the kind and the request of every call that nodes of version 0.1.0 know. The calls that
-//! the HTTP API sends are declared in `api_calls`. Handlers are registered before the gRPC server starts.
+//! The calls that the HTTP API sends are declared in `api_calls`. Handlers are registered before the gRPC server starts.
 //!
 //! No subject calls all peers at intervals: what every node must know of every other one is a `Report`.
 //!
@@ -40,7 +39,6 @@ mod coalescing_stream;
 pub mod finding;
 pub mod health_calls;
 mod health_schedule;
-mod legacy;
 pub mod peer_auth;
 pub mod peer_connector;
 mod peer_states;

@@ -9,7 +9,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Metadata key that marks a refusal because too many requests are served.
 pub(crate) const OVERLOADED_HEADER: &str = "x-koios-full";
-/// Metadata key that marks `ExceededLimit::is_of_query_bytes`. Versions before 0.4.0 do not set it.
+/// Metadata key that marks `ExceededLimit::is_of_query_bytes`.
 const QUERY_BYTES_HEADER: &str = "x-koios-query-bytes";
 
 /// The status for a node that serves too many requests already.

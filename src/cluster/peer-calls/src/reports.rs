@@ -4,7 +4,7 @@
 //! the reports: the caller names the version that it has of each node, and gets what is newer, also of third nodes. So
 //! an unchanged report costs nothing, and a changed one reaches each node once, within a few seconds.
 //!
-//! A report is a hint, like gossip. Where there is none, as for nodes of version 0.1.0, the subject calls the node.
+//! A report is a hint, like gossip. Where there is none, as just after a start, the subject calls the node.
 //!
 //! Bounds: the members of the view; `REPORT_BYTES_MAX` for a report, and about `RESPONSE_BYTES_MAX` for a response.
 

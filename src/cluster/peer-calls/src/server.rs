@@ -16,9 +16,9 @@ use koios_proto::peer::peer_server::{Peer, PeerServer};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::call::CallRefusal;
+use crate::peer_auth;
 use crate::protocol::{MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX};
 use crate::registry::{Frames, PeerCalls};
-use crate::{legacy, peer_auth};
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_scheduler::request_queue::RequestKind;
 
@@ -170,18 +170,6 @@ impl Peer for PeerService {
     ) -> Result<Response<Replies<pb::CallBatch>>, Status> {
         self.authenticate(&request)?;
         Ok(Response::new(crate::call_batches::serve(self.calls.clone(), request.into_inner())))
-    }
-
-    async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportReply>, Status> {
-        self.authenticate(&request)?;
-        legacy::serve_report(&self.calls, &request.into_inner().kind).await.map(Response::new)
-    }
-
-    async fn act(&self, request: Request<pb::ActRequest>) -> Result<Response<pb::ActReply>, Status> {
-        self.authenticate(&request)?;
-        legacy::serve_act(&self.calls, &self.addressee.node, &request.into_inner().body)
-            .await
-            .map(Response::new)
     }
 
     async fn write(&self, request: Request<pb::WriteRequest>) -> Result<Response<pb::WriteReply>, Status> {

@@ -1,4 +1,4 @@
-//! Typed calls over gRPC, and the forms in which nodes of version 0.1.0 send them.
+//! Typed calls over gRPC.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use futures::stream;
 use koios_cluster::{KeyRing, Liveness, Member, NodeRecord, Reachability};
 use koios_model::SystemClock;
 use koios_peer_calls::{
-    Addressee, CallError, CallRefusal, CallStreams, ChannelPurpose, PeerCalls, PeerClients, PeerService,
-    QueryService, Replies, WithData,
+    Addressee, CallError, CallRefusal, CallStreams, PeerCalls, PeerClients, PeerService, QueryService,
+    Replies, WithData,
 };
 use koios_proto::peer as pb;
 use koios_scheduler::request_admission::RequestAdmission;
 use tonic::transport::server::{Server, TcpIncoming};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -22,7 +22,7 @@ koios_peer_calls::peer_call! {
     Halve = Read("vote", u32) -> u32;
     HalveText = Read("vote", String) -> u32;
     HalveToText = Read("vote", u32) -> String;
-    Part = Action("copy_part", WithData<usize>) -> ();
+    Part = Action("part", WithData<usize>) -> ();
     Count = Action("count", usize) -> usize;
     Repeat = Query("repeat", usize) -> String;
     Hang = Query("hang", ()) -> ();
@@ -162,26 +162,11 @@ async fn frames_follow_the_request_of_a_stream() {
 }
 
 #[tokio::test]
-async fn old_requests_reach_the_same_handlers() {
+async fn data_follows_its_header_unchanged() {
     let (peers, b) = serve(handlers());
-    let report = async |kind: &str| {
-        let request = peers.sign(pb::ReportRequest { kind: kind.to_owned() }, TIMEOUT);
-        let response = peers.client(&b, ChannelPurpose::Control).report(request).await;
-        response.map(|response| response.into_inner().body).map_err(|status| status.code())
-    };
-    assert_eq!(report("vote 8").await, Ok(b"4".to_vec()));
-    assert_eq!(report("vote 1").await, Err(Code::FailedPrecondition));
-    for kind in ["vote 0", "vote {}", "members", "other"] {
-        assert_eq!(report(kind).await, Err(Code::NotFound), "{kind}");
-    }
-    let act = async |body: &str| {
-        let request = peers.sign(pb::ActRequest { body: body.into() }, TIMEOUT);
-        peers.client(&b, ChannelPurpose::Control).act(request).await.map(drop).map_err(|status| status.code())
-    };
-    assert_eq!(act("{\"copy_part\":3}\na\nb").await, Ok(()));
-    for body in ["{\"copy_part\":2}\na", "{\"copy_part\":{}}", "{\"other\":{}}"] {
-        assert_eq!(act(body).await, Err(Code::FailedPrecondition), "{body}");
-    }
+    let part = |header| WithData { header, data: b"a\nb".to_vec() };
+    assert_eq!(peers.call::<Part>(&b, &part(3), TIMEOUT).await, Ok(()));
+    assert!(matches!(peers.call::<Part>(&b, &part(2), TIMEOUT).await, Err(CallError::Refused(_))));
 }
 
 #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]

@@ -1,8 +1,7 @@
 //! The calls between nodes that copy blocks, on both sides.
 //!
 //! A sender asks how much of a block a node has (`copy`) or which samples it lacks (`lacking_samples`), streams each file
-//! (`copy_file`), and has the block verified (`copy_end`). A node of version 0.1.0 has no streams, and sends and gets
-//! one call for each part (`copy_part`).
+//! (`copy_file`), and has the block verified (`copy_end`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use futures::stream;
 use koios_cluster::{Gossip, Member, TimeRange};
 use koios_deletion::Deletions;
 use koios_ledger::{Event, Scope};
-use koios_peer_calls::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
+use koios_peer_calls::{CallRefusal, Frames, PeerCalls, PeerClients};
 use koios_telemetry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -22,8 +21,7 @@ use tokio::sync::mpsc;
 use crate::error::CopyError;
 use crate::placement::Connect;
 use crate::protocol::{
-    CopyAlone, CopyEnd, CopyFile, CopyOffer, CopyPart, CopyState, CopyTarget, Holdings, HoldingsRequest,
-    PART_BYTES,
+    CopyAlone, CopyEnd, CopyFile, CopyOffer, CopyState, CopyTarget, Holdings, HoldingsRequest, PART_BYTES,
 };
 use crate::receiver::CopyReceiver;
 use crate::sender::{CopyStats, PART_TIMEOUT};
@@ -37,10 +35,9 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
 koios_peer_calls::peer_call! {
     OfferCall = Read("copy", CopyOffer) -> CopyState;
     HoldingsCall = Read("lacking_samples", HoldingsRequest) -> Holdings;
-    /// The same for a summary, which version 0.3.0 would take for series without samples.
+    /// The name under which the previous release sends a summary.
     SummaryCall = Read("lacking_series", HoldingsRequest) -> Holdings;
     FileCall = Action("copy_file", CopyFile) -> ();
-    PartCall = Action("copy_part", WithData<CopyPart>) -> ();
     EndCall = Action("copy_end", EndRequest) -> ();
     AloneCall = Action("copy_alone", CopyAlone) -> ();
 }
@@ -81,8 +78,6 @@ impl CopyExchange {
         calls.register::<SummaryCall, _>(move |request| exchange.clone().holdings(request));
         let exchange = self.clone();
         calls.register_stream::<FileCall, _>(move |file, frames| exchange.clone().receive_file(file, frames));
-        let exchange = self.clone();
-        calls.register::<PartCall, _>(move |part| exchange.clone().receive_part(part));
         let exchange = self.clone();
         calls.register::<EndCall, _>(move |request| exchange.clone().end_copy(request));
         let exchange = self.clone();
@@ -170,10 +165,6 @@ impl CopyExchange {
         Ok(())
     }
 
-    async fn receive_part(self: Arc<Self>, part: WithData<CopyPart>) -> Result<(), CallRefusal> {
-        self.receiver.part(part.header, part.data).await.map_err(CallRefusal::failed)
-    }
-
     /// Puts a received block into the bucket, after the deletions that its sender had not applied.
     async fn end_copy(self: Arc<Self>, request: EndRequest) -> Result<(), CallRefusal> {
         let Some(applied) = request.deletions.filter(|_| self.deletions.is_enabled()) else {
@@ -211,28 +202,13 @@ impl CopyTarget for PeerTarget {
     }
 
     async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
-        if request.batch.is_summary() {
-            return Ok(self
-                .checked_peers
-                .call::<SummaryCall>(&self.member, request, HOLDINGS_TIMEOUT)
-                .await?);
-        }
         Ok(self.checked_peers.call::<HoldingsCall>(&self.member, request, HOLDINGS_TIMEOUT).await?)
     }
 
-    async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError> {
+    async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<(), CopyError> {
         let timeout = PART_TIMEOUT * (file.size / PART_BYTES as u64 + 1) as u32;
         let frames = stream::poll_fn(move |cx| parts.poll_recv(cx));
-        match self.peers.stream::<FileCall, _>(&self.member, file, frames, timeout).await {
-            Ok(()) => Ok(true),
-            Err(CallError::Unknown(_)) => Ok(false),
-            Err(e) => Err(e.into()),
-        }
-    }
-
-    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError> {
-        let request = WithData { header: part.clone(), data: data.to_vec() };
-        Ok(self.peers.call::<PartCall>(&self.member, &request, PART_TIMEOUT).await?)
+        Ok(self.peers.stream::<FileCall, _>(&self.member, file, frames, timeout).await?)
     }
 
     async fn end(&self, end: &CopyEnd) -> Result<(), CopyError> {

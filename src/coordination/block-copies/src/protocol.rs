@@ -31,7 +31,7 @@ pub struct CopyOffer {
     pub block: BlockId,
     /// Total size of its files, bytes.
     pub bytes: u64,
-    /// Its end, milliseconds. Nodes of earlier versions send none.
+    /// Its end, milliseconds. `None` if it is not known.
     #[serde(default)]
     pub max_time: Option<i64>,
 }
@@ -114,18 +114,13 @@ pub trait CopyTarget: Send + Sync {
     /// Asks which of some samples the node lacks.
     ///
     /// # Errors
-    /// Why there is no response. Nodes up to version 0.2.0 give none.
+    /// Why there is no response.
     async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError>;
-    /// Sends the rest of a file as one stream of `parts`. Returns `false` if the node takes no streams.
+    /// Sends the rest of a file as one stream of `parts`.
     ///
     /// # Errors
     /// Why the node did not write all parts.
-    async fn stream(&self, file: &CopyFile, parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError>;
-    /// Sends a part of a file to a node that takes no streams.
-    ///
-    /// # Errors
-    /// Why the node did not write it.
-    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError>;
+    async fn stream(&self, file: &CopyFile, parts: mpsc::Receiver<Vec<u8>>) -> Result<(), CopyError>;
     /// Has the node verify the block and put it into its bucket. Returns when queries on the node see the
     /// block.
     ///

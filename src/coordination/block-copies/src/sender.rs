@@ -2,6 +2,7 @@
 //!
 //! Bounds: a few parts of `PART_BYTES` in memory and in transit; `BYTES_PER_SECOND` per block.
 
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -78,61 +79,41 @@ struct FileSender<'a> {
 impl FileSender<'_> {
     async fn send(&self, target: &dyn CopyTarget) -> Result<(), CopyError> {
         let (sender, parts) = mpsc::channel(1);
-        let is_streamed = tokio::select! {
+        tokio::select! {
             biased;
-            is_streamed = target.stream(&self.file, parts) => is_streamed?,
-            error = self.feed(sender) => return Err(error),
-        };
-        if is_streamed {
-            return Ok(());
+            response = target.stream(&self.file, parts) => response,
+            Err(error) = self.feed(sender) => Err(error),
         }
-        self.for_each_part(|part, data| async move { target.part(&part, &data).await }).await
     }
 
-    /// Puts the parts into the stream. Returns only if the file cannot be read or the node stalls; in all other cases
-    /// the response to the stream comes first.
-    async fn feed(&self, sender: mpsc::Sender<Vec<u8>>) -> CopyError {
+    /// Puts the parts into the stream, within the rate limit. An empty file has one empty part. Returns only if the file
+    /// cannot be read or the node stalls; in all other cases the response to the stream comes first.
+    async fn feed(&self, sender: mpsc::Sender<Vec<u8>>) -> Result<Infallible, CopyError> {
         let stalled = || CopyError::Refused(format!("no response within {} ms", PART_TIMEOUT.as_millis()));
-        let fed = self.for_each_part(move |_, data| {
-            let sender = sender.clone();
-            async move {
-                if sender.send_timeout(data, PART_TIMEOUT).await.is_ok() {
-                    return Ok(());
-                }
+        let mut offset = self.file.start.offset;
+        loop {
+            let begun = self.clock.mono_ns();
+            let data = read_part(&self.path, offset, self.file.size)?;
+            let bytes = data.len() as u64;
+            if sender.send_timeout(data, PART_TIMEOUT).await.is_err() {
                 if sender.is_closed() {
                     tokio::time::sleep(PART_TIMEOUT).await;
                 }
-                Err(stalled())
+                return Err(stalled());
             }
-        });
-        if let Err(error) = fed.await {
-            return error;
-        }
-        // The last parts are still in buffers.
-        tokio::time::sleep(3 * PART_TIMEOUT).await;
-        stalled()
-    }
-
-    /// Reads the parts within the rate limit. An empty file has one empty part. Drops `send` at the end.
-    async fn for_each_part<F>(&self, send: impl Fn(CopyPart, Vec<u8>) -> F) -> Result<(), CopyError>
-    where
-        F: Future<Output = Result<(), CopyError>>,
-    {
-        let mut part = self.file.start.clone();
-        loop {
-            let begun = self.clock.mono_ns();
-            let data = read_part(&self.path, part.offset, self.file.size)?;
-            let bytes = data.len() as u64;
-            send(part.clone(), data).await?;
-            part.offset += bytes;
+            offset += bytes;
             self.stats.bytes.fetch_add(bytes, Ordering::Relaxed);
             let due_ns = bytes * 1_000_000_000 / BYTES_PER_SECOND;
             let spent_ns = self.clock.mono_ns().saturating_sub(begun);
             tokio::time::sleep(Duration::from_nanos(due_ns.saturating_sub(spent_ns))).await;
-            if part.offset >= self.file.size {
-                return Ok(());
+            if offset >= self.file.size {
+                break;
             }
         }
+        drop(sender);
+        // The last parts are still in buffers.
+        tokio::time::sleep(3 * PART_TIMEOUT).await;
+        Err(stalled())
     }
 }
 

@@ -98,7 +98,7 @@ impl DepartureState {
                     stop += usize::from(is_ready && vote.stops);
                     round.count(&vote.holder);
                 }
-                // Its version is older, or it has just started.
+                // It has just started.
                 Err(CallError::Refused(_) | CallError::Unknown(_)) => round.remove_voter(),
                 Err(_) => {}
             }

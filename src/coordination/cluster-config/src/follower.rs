@@ -24,7 +24,7 @@ const FILE_CHECK_ROUNDS: u64 = 4;
 /// Rounds after its first choice in which a new node still changes to the configuration that others follow. At first the
 /// node may have met only a part of the cluster.
 const TENTATIVE_ROUNDS: u64 = 10;
-/// Older versions do not report whether they have a configuration. After this many rounds without a report,
+/// A peer that hangs in its start does not report whether it has a configuration. After this many rounds without a report,
 /// the node scrapes only the nodes of the cluster.
 const UNDECIDED_ROUNDS: u64 = 20;
 

@@ -235,7 +235,6 @@ struct LostResponse {
     /// Lost time ranges.
     holes: Vec<(i64, i64)>,
     /// Those of them for which no other node has a copy.
-    #[serde(alias = "sole")]
     alone: Vec<(i64, i64)>,
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use koios_cluster::join::peer_book::BookEntry;
 use koios_cluster::{ClusterView, Gossip};
-use koios_peer_calls::{CallError, CallRefusal, PeerCalls, PeerClients};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
 use koios_runtime::Tasks;
 
 use crate::join::RESPONSE_TIMEOUT;
@@ -51,8 +51,7 @@ async fn run_round(gossip: &Gossip, peers: &PeerClients, round: usize) -> Durati
     let asked = (0..ASKED.min(living.len())).map(|n| living[(round * ASKED + n) % living.len()]);
     let responses =
         join_all(Vec::from_iter(asked.map(|m| peers.call::<Book>(m, &(), RESPONSE_TIMEOUT)))).await;
-    // Versions before 0.3.0 do not know the call.
-    let is_answered = responses.iter().any(|response| matches!(response, Ok(_) | Err(CallError::Unknown(_))));
+    let is_answered = responses.iter().any(Result::is_ok);
     let error = responses.iter().find_map(|response| response.as_ref().err()).filter(|_| !is_answered);
     koios_telemetry::log_state!(level: INFO, error, "no peer has said which nodes are down, will retry");
     let books = Vec::from_iter(responses.into_iter().flatten());

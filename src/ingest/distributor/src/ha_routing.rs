@@ -75,7 +75,7 @@ impl HaRouter {
     async fn push_to_owner(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let view = self.views.borrow().clone();
         let client = SenderClient(&*self.peers, sender.header());
-        let can_own = |node: &Arc<Member>| node.record.elects_ha_senders() && !client.is_ejected(node);
+        let can_own = |node: &Arc<Member>| !client.is_ejected(node);
         let ranked = ranked(&view.ready_members(NodeRole::Receive), sender.pair);
         let Some(owner) = ranked.into_iter().take_while(|m| m.name != view.me).find(can_own) else {
             return self.elections.push(sender, batch).await;

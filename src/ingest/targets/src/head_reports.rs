@@ -7,7 +7,7 @@ use koios_heads::{HeadViews, ShardNotOpen};
 use koios_model::{Exemplar, cooperative, format};
 use koios_peer_calls::api_calls::{
     Exemplars, ExemplarsHeader, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest,
-    ReportedExemplar, SeriesExemplars, Tsdb, TsdbStatus, sort_exemplars,
+    ReportedExemplar, Tsdb, TsdbStatus, sort_exemplars,
 };
 use koios_peer_calls::{Binary, CallRefusal, Json, PeerCalls};
 use koios_tenant::names::split_name;
@@ -38,20 +38,13 @@ fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Result<Binary, Ca
     let found = heads
         .exemplars(&sets.collect::<Result<Vec<_>, _>>()?, request.start, request.end)
         .map_err(CallRefusal::failed)?;
-    encode_exemplars(found, request.known_digests.as_ref()).map(Binary).map_err(CallRefusal::failed)
+    encode_exemplars(found, &request.known_digests).map(Binary).map_err(CallRefusal::failed)
 }
 
 fn encode_exemplars(
     found: Vec<koios_tsdb::SeriesExemplars>,
-    known: Option<&BTreeSet<u64>>,
+    known: &BTreeSet<u64>,
 ) -> serde_json::Result<Vec<u8>> {
-    let Some(known) = known else {
-        let series = found.into_iter().map(|series| SeriesExemplars {
-            series_labels: series.labels,
-            exemplars: reported(series.exemplars),
-        });
-        return serde_json::to_vec(&Vec::from_iter(series));
-    };
     let all = found.into_iter().map(|series| (digest(&series), series));
     let new = all.filter(|(digest, _)| !known.contains(digest));
     let (series, lists): (_, Vec<_>) =
@@ -147,8 +140,7 @@ mod tests {
         };
         let own = || series("j", "a", 1500, 2.0);
         let known = BTreeSet::from([digest(&own())]);
-        let lines =
-            |series| encode_exemplars(vec![series], Some(&known)).unwrap().split(|b| *b == b'\n').count();
+        let lines = |series| encode_exemplars(vec![series], &known).unwrap().split(|b| *b == b'\n').count();
         assert_eq!(lines(own()), 1);
         let others = [
             series("k", "a", 1500, 2.0),
@@ -157,8 +149,5 @@ mod tests {
             series("j", "a", 1500, 3.0),
         ];
         assert_eq!(others.map(lines), [2; 4]);
-        let for_old_nodes =
-            br#"[{"seriesLabels":{"job":"j"},"exemplars":[{"labels":{"id":"a"},"value":"2","timestamp":1.5}]}]"#;
-        assert_eq!(encode_exemplars(vec![own()], None).unwrap(), for_old_nodes);
     }
 }

@@ -8,7 +8,7 @@ use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_peer_calls::api_calls::{
     JobSettings, Known, RelabelStep, RelabelSteps, SelectedTargets, Slots, TargetFamilies, TargetMetadata,
-    TargetMetadataRequest, TargetSelection, Targets,
+    TargetMetadataRequest,
 };
 use koios_peer_calls::{Binary, CallRefusal, Json, PeerCalls};
 use serde_json::{Value, json};
@@ -18,11 +18,6 @@ use crate::target_registry::TargetRegistry;
 
 /// Registers the handlers.
 pub fn register(calls: &PeerCalls, registry: &Arc<TargetRegistry>, load: Arc<ScrapeLoad>) {
-    let targets = registry.clone();
-    calls.register_blocking::<Targets>(move |()| {
-        let all = TargetSelection { active: true, dropped: true, ..TargetSelection::default() };
-        serde_json::to_vec(&targets.list(&all)).map(Binary).map_err(CallRefusal::failed)
-    });
     let targets = registry.clone();
     calls.register_blocking::<SelectedTargets>(move |wanted| {
         targets.list(&wanted).into_lines(wanted.label_lines).map(Binary).map_err(CallRefusal::failed)
@@ -47,12 +42,7 @@ pub fn register(calls: &PeerCalls, registry: &Arc<TargetRegistry>, load: Arc<Scr
     let targets = registry.clone();
     calls.register_blocking::<TargetMetadata>(move |request| {
         let found = target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?;
-        let body = if request.reads_sets {
-            serde_json::to_vec(&found)
-        } else {
-            serde_json::to_vec(&Vec::from_iter(found.entries()))
-        };
-        body.map(Binary).map_err(CallRefusal::failed)
+        serde_json::to_vec(&found).map(Binary).map_err(CallRefusal::failed)
     });
 }
 

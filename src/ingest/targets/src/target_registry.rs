@@ -245,7 +245,7 @@ impl TargetRegistry {
 
 pub(crate) fn family_metadata(metadata: &MetricMetadata) -> FamilyMetadata {
     let (help, unit) = (metadata.help.clone(), metadata.unit.clone());
-    FamilyMetadata { r#type: metadata.kind.as_str().to_owned(), help, unit, target: None, metric: None }
+    FamilyMetadata { r#type: metadata.kind.as_str().to_owned(), help, unit, metric: None }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What the query frontends of a cluster ask of each other, as JSON. A node of an earlier version refuses all of it.
+//! What the query frontends of a cluster ask of each other, as JSON.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use koios_cluster::Member;
-use koios_peer_calls::{Binary, Body, CallError, CallKind, CallRefusal, PeerCall, PeerCalls};
+use koios_peer_calls::{Binary, Body, CallKind, CallRefusal, PeerCall, PeerCalls};
 use koios_query::QueryServer;
 use koios_scheduler::Deadline;
 use serde::{Deserialize, Serialize};
@@ -87,7 +87,7 @@ impl Frontend {
             PeerRequest::Version(request) => {
                 let cached =
                     self.cache.widest(request.key, request.steps).map_or(0, |e| e.overlap(request.steps));
-                to_json(&request.answer_peer(self.querier.coordinator(), cached)?)
+                to_json(&request.answer(&self.querier.coordinator().local_querier, cached)?)
             }
             PeerRequest::Cost(request) => to_json(&request.answer(data).await?),
             PeerRequest::Extent(key, steps) => {
@@ -114,11 +114,11 @@ impl Frontend {
                 return Ok(body);
             }
         }
-        match coordinator.peers.call::<FrontendCall<T>>(node, request, deadline.time_left()).await {
-            Ok(body) => Ok(body),
-            Err(CallError::Unknown(_)) => Err(format!("{} runs an earlier version of Koios", node.name)),
-            Err(e) => Err(e.to_string()),
-        }
+        coordinator
+            .peers
+            .call::<FrontendCall<T>>(node, request, deadline.time_left())
+            .await
+            .map_err(|e| e.to_string())
     }
 
     /// Passes the answers of all peers to `add` until it returns false. Returns a warning for each that gave none.

@@ -12,9 +12,9 @@ use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use futures::future::try_join_all;
 use koios_cluster::{ClusterView, Member};
 
+use koios_query::LocalQuerier;
 use koios_query::coordinator::completeness::missing_ranges;
 use koios_query::coordinator::fragment_plan::plan_fragments;
-use koios_query::{Coordinator, LocalQuerier};
 use koios_store::{BucketIssue, PREFER_RAW};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -53,9 +53,10 @@ pub(crate) struct NodeVersion {
     /// The blocks that it sees.
     bucket: TokenSums,
     head_from: i64,
+    /// Not read. The previous release cannot do without the field.
+    #[serde(skip_deserializing)]
     is_plain: bool,
-    /// 0.2.0 sends only `is_plain`.
-    kinds: Option<DataKinds>,
+    kinds: DataKinds,
     /// For how many of the steps it has a result.
     cached_steps: usize,
 }
@@ -146,18 +147,8 @@ impl VersionRequest {
         all
     }
 
-    /// The part of this node for a peer, or why it has none.
-    pub fn answer_peer(&self, coordinator: &Coordinator, cached_steps: usize) -> Result<NodeVersion, String> {
-        let version = self.answer(&coordinator.local_querier, cached_steps)?;
-        // Otherwise the peer could store a result without a new series under a version that includes it.
-        if coordinator.old_samples.lease_time_left().is_some() {
-            return Err("it has only just started".to_owned());
-        }
-        Ok(version)
-    }
-
     /// The part of this node, or why it has none.
-    fn answer(&self, data: &LocalQuerier, cached_steps: usize) -> Result<NodeVersion, String> {
+    pub fn answer(&self, data: &LocalQuerier, cached_steps: usize) -> Result<NodeVersion, String> {
         let ((mint, maxt), from) = (self.range, self.range.0.saturating_sub(CHUNK_MS));
         // The head first, as in a query: what it has dropped by now is in a block that is listed by now.
         let mut own = data.head.changes(from, maxt).ok_or("its head is not open")?;
@@ -204,7 +195,7 @@ impl VersionRequest {
             bucket: self.sums(&bucket),
             head_from,
             is_plain: kinds.is_plain(),
-            kinds: Some(kinds),
+            kinds,
             cached_steps,
         })
     }
@@ -233,9 +224,9 @@ impl VersionRequest {
         versions.iter_mut().for_each(|version| *version |= 1);
         let whole = versions.pop().unwrap_or(1);
         let all = || nodes.iter().map(|(_, version)| version);
-        let kinds = all().filter_map(|version| version.kinds).fold(DataKinds::default(), DataKinds::and);
+        let kinds = all().map(|version| version.kinds).fold(DataKinds::default(), DataKinds::and);
         kinds.restrict(&mut versions, self.steps);
-        if self.windows.is_empty() || (all().any(|v| !v.is_plain) && all().any(|v| v.kinds.is_none())) {
+        if self.windows.is_empty() {
             versions.clear();
         }
         let holders = nodes.iter().filter(|(_, version)| version.cached_steps > 0);

@@ -23,9 +23,6 @@ const COVERED_MS: i64 = 30 * 60_000;
 /// How long the sender relies on a notice, nanoseconds. Peers keep it twice as long; by then gossip has told them.
 const NOTICE_NS: u64 = 30_000_000_000;
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// In a cluster of this size, a node of 0.2.0 leaves out a peer that has granted it a lease, for this many nanoseconds.
-const LEASE_NODES_MIN: usize = 4;
-const LEASE_NS: u64 = 2_000_000_000;
 
 koios_peer_calls::peer_call! {
     /// The name of a node, and the time of a sample in its head.
@@ -41,14 +38,13 @@ pub struct OldSamples {
     views: watch::Receiver<Arc<ClusterView>>,
     head: Arc<dyn HeadReader>,
     clock: Arc<dyn Clock>,
-    started_ns: u64,
     /// Locked while a notice is on its way.
     sent: tokio::sync::Mutex<Option<Notice>>,
     received: Mutex<BTreeMap<String, Notice>>,
 }
 
 impl OldSamples {
-    /// The notices about `head`. No earlier process of this node may be running.
+    /// The notices about `head`.
     pub fn new(
         peers: Arc<PeerClients>,
         views: watch::Receiver<Arc<ClusterView>>,
@@ -56,18 +52,12 @@ impl OldSamples {
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
         let (sent, received) = Default::default();
-        Arc::new(Self { started_ns: clock.mono_ns(), peers, views, head, clock, sent, received })
+        Arc::new(Self { peers, views, head, clock, sent, received })
     }
 
     /// The address of a node, if this one knows it.
     pub(crate) fn address_of(&self, name: &str) -> Option<SocketAddr> {
         self.views.borrow().members.get(name).map(|m| m.record.rpc)
-    }
-
-    /// For how long a peer may still leave out this node, if its last process ran 0.2.0. This version grants no leases.
-    pub fn lease_time_left(&self) -> Option<Duration> {
-        let left_ns = (self.started_ns + LEASE_NS).checked_sub(self.clock.mono_ns())?;
-        (self.views.borrow().members.len() >= LEASE_NODES_MIN).then(|| Duration::from_nanos(left_ns))
     }
 
     /// Receives the notices of peers.
@@ -85,9 +75,6 @@ impl OldSamples {
 
     /// Waits until the peers know that this head has the samples of a write, whose lowest timestamp is `oldest`.
     pub async fn announce(&self, oldest: i64) {
-        if let Some(left) = self.lease_time_left() {
-            tokio::time::sleep(left).await;
-        }
         if oldest >= self.clock.now_ms().saturating_sub(COVERED_MS) {
             return;
         }

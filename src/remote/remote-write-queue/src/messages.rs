@@ -7,10 +7,10 @@ use crate::{Progress, QueueIdentity, TimeRange, TimeRanges};
 /// A request to the log of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogRequest {
-    /// `QueueIdentity::position`, for version 0.2.0.
+    /// `QueueIdentity::position`. Not read; the previous release cannot do without the field.
+    #[serde(skip_deserializing)]
     pub(crate) queue: u64,
-    /// `Queue::identities`. Version 0.2.0 sends none.
-    #[serde(default)]
+    /// `Queue::identities`.
     pub(crate) identities: Vec<QueueIdentity>,
     /// Whether scraped metadata is wanted for each target instead of by name.
     #[serde(default)]

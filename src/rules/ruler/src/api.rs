@@ -68,8 +68,6 @@ pub struct StatusRequest {
     from: u64,
     rules: bool,
     alerts: bool,
-    /// Earlier versions neither send nor heed it.
-    #[serde(default)]
     wanted: RuleSelection,
 }
 
@@ -77,9 +75,8 @@ pub struct StatusRequest {
 struct ReportedGroup {
     #[serde(rename = "key")]
     short_key: u64,
-    /// Earlier versions have none.
-    #[serde(default, rename = "id")]
-    key: Option<u64>,
+    #[serde(rename = "id")]
+    key: u64,
     /// While a group moves, two nodes report it. The later evaluation counts, then the owner.
     rank: (Option<i64>, bool),
     #[serde(rename = "json")]
@@ -118,12 +115,7 @@ impl NodeRules {
             let mut report = group_report(&status, &request.wanted, detail, assigned.owner.as_ref());
             items += report.rules.iter_mut().fold(1, |items, rule| items + 1 + rule.alerts_mut().count());
             let rank = (status.started_ms, group.stopped_ns.is_none());
-            page.groups.push(ReportedGroup {
-                short_key: assigned.loaded.short_key,
-                key: Some(*key),
-                rank,
-                report,
-            });
+            page.groups.push(ReportedGroup { short_key: assigned.loaded.short_key, key: *key, rank, report });
         }
         page
     }
@@ -171,17 +163,13 @@ impl NodeRules {
             match status {
                 Ok(page) => {
                     reported.extend(page.groups.into_iter().map(|g| {
-                        let own = by_short_key
-                            .get(&g.short_key)
-                            .filter(|a| g.key.is_none() || a.by_short_key.contains(node));
-                        (own.map(|a| a.loaded.key).or(g.key).unwrap_or(g.short_key), g)
+                        let own = by_short_key.get(&g.short_key).filter(|a| a.by_short_key.contains(node));
+                        (own.map_or(g.key, |a| a.loaded.key), g)
                     }));
                     found
                         .load_errors
                         .extend(page.errors.iter().map(|error| json!({ "node": node, "error": error })));
                 }
-                // The response of a version without rules.
-                Err(CallError::Unknown(_)) => {}
                 Err(why) => found.warnings.push(format!("no rules from node {node}: {why}")),
             }
         }

@@ -42,8 +42,7 @@ pub struct GroupsReport {
     pub revision: u64,
     /// `None` if the calling node has this revision.
     pub versions: Option<GroupVersions>,
-    /// The short key for each key. Comes with `versions`, except from earlier versions.
-    #[serde(default)]
+    /// The short key for each key. Comes with `versions`.
     pub short_keys: Option<BTreeMap<u64, u64>>,
     /// By short key.
     pub progress: BTreeMap<u64, GroupProgress>,
@@ -126,8 +125,7 @@ impl PeerGroups {
         let find = |g: &Arc<LoadedGroup>| {
             let (short_key, has_same_key) = by_key(g).map_or((g.short_key, false), |key| (key, true));
             let version = *self.report.versions.as_ref()?.get(&short_key)?;
-            let is_same =
-                has_same_key || short_keys.is_none() || version.1 == g.digest && !taken.contains(&short_key);
+            let is_same = has_same_key || version.1 == g.digest && !taken.contains(&short_key);
             is_same.then_some((g.key, PeerGroup { short_key, version, has_same_key }))
         };
         let by_key: BTreeMap<u64, PeerGroup> = groups.iter().filter_map(find).collect();

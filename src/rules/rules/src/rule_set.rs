@@ -62,7 +62,7 @@ pub struct LoadedGroup {
     pub group: Arc<RuleGroup>,
     /// Its identity: a hash of its source, the whole name of its file and its own name.
     pub key: u64,
-    /// Its number in messages between nodes, and its identity in earlier versions: the same without the directory,
+    /// Its number in messages between nodes: the same without the directory,
     /// and with the position among the groups that this makes equal. It may change with each load.
     pub short_key: u64,
     /// Changes with everything that changes its results.

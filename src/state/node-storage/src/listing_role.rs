@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[derive(Debug, Default)]
 pub struct ListingRole {
     pub(crate) follows: AtomicBool,
-    pub(crate) lister_renews_record: AtomicBool,
     pub(crate) has_changed_blocks: AtomicBool,
     pub(crate) open_wals: AtomicU64,
     pub(crate) open_wals_of_lister: AtomicU64,
@@ -16,11 +15,6 @@ impl ListingRole {
     /// False while a peer does them.
     pub fn is_lister(&self) -> bool {
         !self.follows.load(Ordering::Relaxed)
-    }
-
-    /// Whether this node renews the record of the cluster, because no peer does.
-    pub fn renews_cluster_record(&self) -> bool {
-        !self.lister_renews_record.load(Ordering::Relaxed)
     }
 
     /// Says that this node has added or deleted blocks. The bucket is listed soon, and peers learn of it.

@@ -35,8 +35,8 @@ struct BucketReport {
     open_wals: u64,
     /// The lister also keeps the identity of the bucket and its mirrors, so it should be able to write.
     is_writable: bool,
-    /// False in versions up to 0.2.0, which keep no record of the cluster in the bucket.
-    #[serde(default)]
+    /// Always true, and not read. Without it, nodes of the previous release renew the record of the cluster too.
+    #[serde(skip_deserializing)]
     renews_record: bool,
 }
 
@@ -126,8 +126,6 @@ impl SharedListing {
         let candidates = Vec::from_iter(on_bucket.filter_map(|m| Some((m.clone(), self.report_of(m)?))));
         let lister = choose_lister(&candidates).filter(|(node, _)| !own_bucket && node.name != view.me);
         catalogue.role.follows.store(lister.is_some(), Ordering::Relaxed);
-        let renews = lister.is_some_and(|(_, report)| report.renews_record);
-        catalogue.role.lister_renews_record.store(renews, Ordering::Relaxed);
         let open_wals = lister.map_or(0, |(_, report)| report.open_wals);
         catalogue.role.open_wals_of_lister.store(open_wals, Ordering::Relaxed);
     }

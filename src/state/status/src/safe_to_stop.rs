@@ -77,7 +77,7 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
             counted(why.zones_needed, "zone")
         ));
     }
-    let copies = |m: &Member| m.record.departure != Departure::Unsupported;
+    let copies = |m: &Member| m.record.departure != Departure::Unpublished;
     let (status, failure) = (input.catalogue.status(), hand_over_failure(input));
     // A node with a shared bucket accepts copies, but sends none when it stops.
     // One that returns copies only the range of targets that no other node has, because waiting would not end it.
@@ -206,7 +206,7 @@ mod tests {
             let input = quiet(&v, &catalogue, 100);
             (blocking_reasons(&input).len(), reasons_to_return(&input).len())
         };
-        assert_eq!(with(Departure::Unsupported), (1, 1), "only it holds some of it");
+        assert_eq!(with(Departure::Unpublished), (1, 1), "only it holds some of it");
         assert_eq!(with(Departure::Stays), (0, 1), "a node that will be back copies nothing");
     }
 

@@ -13,7 +13,7 @@ const UNITS: [(&str, u64); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB"
 
 /// What happens with the data that only `m` holds; empty if nothing can be said.
 pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
-    if m.record.departure == Departure::Unsupported || m.record.copies.is_none() {
+    if m.record.departure == Departure::Unpublished {
         return String::new();
     }
     if let Some(why) = last_failure(input, &m.name) {
@@ -99,6 +99,6 @@ mod tests {
         assert!(of(Departure::Stays, backlog, &["b"]).contains("about 1m30s more"));
         assert!(of(Departure::Stays, None, &["b"]).contains("within a minute"));
         assert!(of(Departure::Stays, None, &[]).contains("start another node"));
-        assert_eq!(of(Departure::Unsupported, None, &["b"]), "");
+        assert_eq!(of(Departure::Unpublished, None, &["b"]), "");
     }
 }

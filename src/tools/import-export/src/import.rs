@@ -182,7 +182,7 @@ impl<'a> Uploader<'a> {
         let server = Server::new(address);
         let reply = retrying(reporter, async || post(&server, &[], Bytes::new()).await).await;
         let reply = reply.map_err(|error| match error.fault() {
-            Fault::NoRoute => error.advise("Give --url the HTTP address of a node of Koios 0.2.0 or later"),
+            Fault::NoRoute => error.advise("Give --url the HTTP address of a node of Koios"),
             _ => error,
         })?;
         let data = &reply["data"];

@@ -106,7 +106,7 @@ function Cell({ column, node, graph }: { column: Column; node: ClusterNode; grap
   const tone = { disk: diskTone(node), memory: shareTone(share(memoryBytes, memoryLimitBytes)) }[column.id];
   return (
     <td data-title={column.title} data-column={column.id}>
-      {Number.isNaN(value) && !(column.graph && node.graphs[column.graph]?.some(Boolean)) ? (
+      {Number.isNaN(value) && !(column.graph && node.graphs[column.graph].some(Boolean)) ? (
         <span className="dim">–</span>
       ) : (
         <div className="reading">
@@ -140,7 +140,7 @@ function Row({ node, remarks, graph }: RowProps) {
           {remarks.length > 0 && <small>{remarks.join(" · ")}</small>}
         </div>
       </th>
-      {node.noReport && node.load.ruleGroups === null ? (
+      {node.noReport ? (
         <td colSpan={COLUMNS.length + 1} className="absent">
           No figures
           {["dead", "left"].includes(node.state) && (
@@ -200,10 +200,7 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
 
   const span = graphSpan(nodes);
   const maxima = new Map(
-    COLUMNS.map(({ graph }) => [
-      graph,
-      graph ? Math.max(...nodes.map((node) => Math.max(...(node.graphs[graph] ?? [])))) : 0,
-    ]),
+    COLUMNS.map(({ graph }) => [graph, graph ? Math.max(...nodes.map((node) => Math.max(...node.graphs[graph]))) : 0]),
   );
   const graph = ({ graphs }: ClusterNode, name: Graphed) => (
     <Sparkline at={graphs.at} values={graphs[name]} span={span} max={maxima.get(name)!} />
@@ -275,9 +272,6 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
         </button>
       )}
       <StopReasons nodes={matching} />
-      {matching.some((node) => node.noReport && node.load.ruleGroups !== null) && (
-        <p className="remark">Nodes of an older version report no rates, graphs and disks, and the sums lack them.</p>
-      )}
     </Card>
   );
 }

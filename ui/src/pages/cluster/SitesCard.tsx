@@ -32,7 +32,7 @@ const COLUMNS: Column<Site>[] = [
   numberColumn("Received", (site) => site.receivedBytes, formatBytes),
 ];
 
-export function SitesCard({ sites = [] }: { sites?: Site[] }) {
+export function SitesCard({ sites }: { sites: Site[] }) {
   return (
     sites.length > 0 && (
       <Card title="Sites" aside={<span className="dim">Other Koios clusters that queries include.</span>}>

@@ -33,7 +33,7 @@ export type ClusterNode = {
   since: string;
   departure: string | null;
   reachable: boolean;
-  agrees: boolean;
+  agreesOnMembership: boolean;
   zone: string;
   http: string;
   grpc: string;
@@ -42,8 +42,7 @@ export type ClusterNode = {
   roles: string[];
   noReport: string | null;
   load: Record<Graphed | Counted | "diskCacheBytes", number | null>;
-  /** Older nodes lack some. */
-  graphs: { at: number[] } & Partial<Record<Graphed, number[]>>;
+  graphs: { at: number[] } & Record<Graphed, number[]>;
   diskForecast: { fullInMs: number | null; measuredMs: number } | null;
   mayStop: { verdict: "yes" | "afterHandover" | "no"; reasons: string[] } | null;
   problems: string[];
@@ -117,8 +116,7 @@ export type Overview = {
     marks: { count: number; event: ClusterEvent }[];
     selected: Explanation;
   };
-  /** Earlier versions do not send it. */
-  sites?: Site[];
+  sites: Site[];
   compaction: { groups: Group[]; omittedGroups: number; results: ClusterEvent[] };
   history: { events: ClusterEvent[]; total: number };
 };
@@ -156,7 +154,7 @@ export function condition(node: ClusterNode): { tone: Tone; text: string } {
   if (node.state === "left") return { tone: "neutral", text: "left" };
   if (node.state !== "ready") return { tone: "warn", text: node.state };
   if (!node.reachable) return { tone: "bad", text: "unreachable" };
-  if (node.noReport && node.load.ruleGroups === null) return { tone: "warn", text: "no answer" };
+  if (node.noReport) return { tone: "warn", text: "no answer" };
   const problems = node.problems.filter((problem) => !problem.startsWith("note: ")).length;
   if (problems) return { tone: "warn", text: problems > 1 ? `${problems} problems` : "problem" };
   return node.departure ? { tone: "warn", text: "stops soon" } : { tone: "good", text: "ready" };

@@ -146,7 +146,7 @@ impl HeadSummary {
 pub struct NodeRecord {
     /// Version of the binary.
     pub version: String,
-    /// Commit from which the binary was built; empty for version 0.1.0.
+    /// Commit from which the binary was built.
     pub revision: String,
     /// `FORMAT_VERSION` of the binary.
     pub format_version: u32,
@@ -191,11 +191,11 @@ pub struct NodeRecord {
     /// Source and digest of its configuration; `None` when not published.
     pub configuration: Option<ConfigurationRecord>,
     /// `known_targets::TargetKeys::digest` of the targets it knows. A node that publishes `None` counts as knowing
-    /// every target: it runs an older version, or has more than `known_targets::TARGETS_MAX`.
+    /// every target: it has more than `known_targets::TARGETS_MAX`.
     pub targets: Option<u64>,
     /// Progress of its shutdown.
     pub departure: Departure,
-    /// Removed nodes whose data it has taken over; `None` when its version does not do that.
+    /// Removed nodes whose data it has taken over; `None` if the record lacks the key.
     pub copies: Option<CopyRecord>,
 }
 
@@ -269,16 +269,6 @@ impl NodeRecord {
     /// Whether the node has an object store whose blocks it does not know yet.
     pub fn has_unread_bucket(&self) -> bool {
         self.stored_blocks.is_some_and(|range| range.from == i64::MIN)
-    }
-
-    /// Whether the node can own an HA pair. Version 0.1.0 takes the samples of one for a damaged batch.
-    pub fn elects_ha_senders(&self) -> bool {
-        self.version != "0.1.0"
-    }
-
-    /// Whether the node can hold totals of OTLP deltas. Version 0.1.0 does not know the call.
-    pub fn holds_delta_totals(&self) -> bool {
-        self.version != "0.1.0"
     }
 
     /// The record as key/value pairs for gossip.
@@ -389,13 +379,13 @@ pub fn drop_oversized(pairs: Vec<(&'static str, String)>) -> (Vec<(&'static str,
 fn parse_head<'a>(fields: &impl Fn(&str) -> Option<Vec<&'a str>>) -> HeadSummary {
     let list = |key: &str| fields(key).and_then(|f| parse_ranges(f.first()?));
     let own = fields(HEAD).and_then(|f| parse_own_head(&f));
-    // Versions without this key do not separate lost from existing unreplicated ranges.
+    // Without this key, all unreplicated ranges may be lost.
     let lost_unreplicated = list(LOST_ALONE).or_else(|| Some(own.as_ref()?.unreplicated.clone()));
     // Not received yet, or not understood: the node may hold anything, and be the only one that does.
     let unknown =
         || HeadSummary { min_time: Some(0), unreplicated: vec![TimeRange::EVER], ..HeadSummary::default() };
     HeadSummary {
-        // Versions without this key: all replicas may be in one zone.
+        // Without this key, all replicas may be in one zone.
         zone_unreplicated: list(ZONE_SOLE).unwrap_or_else(|| vec![TimeRange::EVER]),
         lost_unreplicated: lost_unreplicated.unwrap_or_default(),
         unstored: fields(LOST_ALONE).and_then(|f| parse_ranges(f.get(1)?)?.pop()),
@@ -412,7 +402,7 @@ fn parse_own_head(fields: &[&str]) -> Option<HeadSummary> {
         min_time,
         unreplicated: parse_ranges(fields.get(1)?)?,
         series_log2: fields.get(2)?.parse().ok()?,
-        // Versions without this field do not publish what they lost.
+        // Records in a stored peer book may lack this field.
         lost: fields.get(3).map_or(Some(Vec::new()), |f| parse_ranges(f))?,
         ..HeadSummary::default()
     })

@@ -3,9 +3,9 @@
 /// Progress of a node's departure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Departure {
-    /// Not published: the node's version neither copies blocks to others nor accepts copies.
+    /// Not published yet: the node starts, and neither copies blocks to others nor accepts copies.
     #[default]
-    Unsupported,
+    Unpublished,
     /// It is not leaving.
     Stays,
     /// It was told to stop, and waits until another node has left.
@@ -23,7 +23,7 @@ impl Departure {
     /// The value as a field in gossip.
     pub fn to_field(self) -> String {
         match self {
-            Self::Unsupported => String::new(),
+            Self::Unpublished => String::new(),
             Self::Stays => "stays".to_owned(),
             Self::Waits => "waits".to_owned(),
             Self::Copies { done, total } => format!("{done}/{total}"),
@@ -37,7 +37,7 @@ impl Departure {
             Some(Self::Copies { done: done.parse().ok()?, total: total.parse().ok()? })
         };
         match field {
-            None | Some("") => Self::Unsupported,
+            None | Some("") => Self::Unpublished,
             Some("waits") => Self::Waits,
             Some(text) => copies(text).unwrap_or(Self::Stays),
         }
@@ -46,7 +46,7 @@ impl Departure {
     /// Text for users; `None` when the node is not leaving.
     pub fn to_text(self) -> Option<String> {
         match self {
-            Self::Unsupported | Self::Stays => None,
+            Self::Unpublished | Self::Stays => None,
             Self::Waits => Some("waits until another node has left".to_owned()),
             Self::Copies { done, total } => Some(format!("{done} of {total} blocks are copied to others")),
         }
@@ -70,14 +70,14 @@ mod tests {
     #[test]
     fn fields_are_read_as_they_were_written() {
         for d in [
-            Departure::Unsupported,
+            Departure::Unpublished,
             Departure::Stays,
             Departure::Waits,
             Departure::Copies { done: 3, total: 10 },
         ] {
             assert_eq!(Departure::from_field(Some(&d.to_field())), d);
         }
-        assert_eq!(Departure::from_field(None), Departure::Unsupported);
+        assert_eq!(Departure::from_field(None), Departure::Unpublished);
         assert_eq!(Departure::from_field(Some("something new")), Departure::Stays);
     }
 }

@@ -257,9 +257,7 @@ pub fn due(
     dead_ms_max: i64,
 ) -> Vec<RemovedNode> {
     let holders = || view.members.values().filter(|m| m.record.may_hold_from().is_some());
-    // An earlier version takes nothing over.
-    let has_earlier_version = holders().any(|m| m.is_alive() && m.record.copies.is_none());
-    if has_earlier_version || view.local_member().is_none_or(|me| !me.is_ready()) {
+    if view.local_member().is_none_or(|me| !me.is_ready()) {
         return Vec::new();
     }
     let are_all_ready = holders().all(|m| m.is_ready());

@@ -21,7 +21,6 @@ use super::{CALLS_MAX, REQUEST_BYTES_MAX};
 use crate::call::{Body, PeerCall};
 use crate::channels::{ChannelPurpose, PEERS_MAX};
 use crate::clients::{CallError, PeerClients};
-use crate::legacy::lacks_method;
 
 /// A stream without calls for this long is closed.
 const IDLE: Duration = Duration::from_millis(500);
@@ -54,7 +53,6 @@ struct CallStream {
     is_started: bool,
     /// It takes no more calls.
     is_closed: bool,
-    peer_lacks_method: bool,
     /// Wakes the task that sends.
     sender: Option<Waker>,
 }
@@ -186,7 +184,7 @@ impl CallStreams {
         loop {
             let shared = newest.clone();
             let mut stream = shared.lock();
-            if stream.peer_lacks_method || stream.waiting.len() >= CALLS_MAX {
+            if stream.waiting.len() >= CALLS_MAX {
                 return None;
             }
             if stream.is_closed || since(stream.opened_ns) > AGE_MAX {
@@ -236,7 +234,7 @@ impl CallStreams {
                 }
             };
             tokio::select! {
-                result = read => ending.0.lock().peer_lacks_method = result.is_err_and(|e| lacks_method(&e)),
+                _ = read => {}
                 () = unused => {}
             }
         });

@@ -23,7 +23,7 @@ pub enum OfferReply {
     Offering,
     /// The node does not know the target, or has stopped scraping.
     NoTarget,
-    /// The node runs version 0.3.0 or earlier, which takes no scrapes. As a holder it makes its own.
+    /// The node does not know the call, because its version passes scrapes in another way. As a holder it makes its own.
     OldVersion,
     /// The node has not taken it, and may have another one.
     Declined,

@@ -74,7 +74,7 @@ impl InstallationSetup {
 
     /// Whether this node renews the record.
     pub(super) fn renews(&self) -> bool {
-        self.storage.catalogue.role.renews_cluster_record() || self.cluster().is_none()
+        self.storage.catalogue.role.is_lister() || self.cluster().is_none()
     }
 
     /// The record of this cluster as it is now, without its installation and its past.

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use koios_cluster::ClusterView;
 use koios_cluster::ownership::state_ring::StateRing;
 use koios_model::Clock;
-use koios_peer_calls::{CallError, PeerClients, WithData};
+use koios_peer_calls::{PeerClients, WithData};
 use koios_remote_api::PushError;
 use koios_remote_api::ha_pairs::election::Ballot;
 use tokio::sync::watch;
@@ -62,15 +62,9 @@ impl PairHolders for ClusterHolders {
         for node in holders.iter().filter(|node| node.name != view.me) {
             calls.push(self.peers.call::<MergePair>(node, made.get_or_insert_with(message), CALL_TIMEOUT));
         }
-        let (mut replies, mut answered) = (Vec::new(), holders.len());
-        for reply in join_all(calls).await {
-            match reply {
-                Ok(reply) => replies.push(reply),
-                // A node of version 0.2.0 or earlier, which holds nothing.
-                Err(CallError::Unknown(_)) => {}
-                Err(_) => answered -= 1,
-            }
-        }
+        let asked = calls.len();
+        let replies = Vec::from_iter(join_all(calls).await.into_iter().flatten());
+        let answered = holders.len() - asked + replies.len();
         let why = "no quorum: too few nodes answer to elect the sender of an HA pair. /cluster shows which are missing";
         if ring.is_quorum(answered) { Ok(replies) } else { Err(unavailable(why.to_owned())) }
     }

@@ -23,7 +23,7 @@ pub(crate) struct Delta {
     pub(super) value: Total,
 }
 
-/// Version 0.2.0 computes the same key.
+/// Nodes of all versions must compute the same key.
 fn key(labels_hash: u64, histogram: Option<&IntHistogram>) -> u64 {
     let Some(histogram) = histogram else { return labels_hash };
     let mix =

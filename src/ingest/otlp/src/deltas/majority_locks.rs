@@ -1,7 +1,6 @@
 //! Locks the series of one request at the nodes that hold their totals, so that one request at a time adds to a series.
 //!
 //! A lock that is not renewed runs out, and its holder then forgets the totals: the request may have stored newer ones.
-//! A node of version 0.2.0 has no locks. It only gives and takes totals.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use koios_cluster::ownership::state_ring::StateRing;
 use koios_peer_calls::CallError;
 
 use super::DeltaTotals;
-use super::totals::{LOCK_NS, Total, Unlock, Update};
+use super::totals::{LOCK_NS, Total, Unlock};
 use crate::response::OtlpError;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,8 +29,6 @@ koios_peer_calls::peer_call! {
     pub(super) LockTotals = Read("otlp_lock", (String, u64, Vec<u64>)) -> Option<Vec<Option<Total>>>;
     /// `TotalTable::unlock`.
     pub(super) UnlockTotals = Read("otlp_unlock", Unlock) -> ();
-    /// `TotalTable::update`, the call of version 0.2.0.
-    pub(super) UpdateTotals = Read("otlp_totals", (String, Vec<Update>)) -> Vec<Option<Total>>;
 }
 
 /// What the holders say of one series.
@@ -163,25 +160,7 @@ impl<'a> Locks<'a> {
         if node.name == self.me {
             return Ok(self.totals.lock(request));
         }
-        match self.totals.peers.call::<LockTotals>(node, &request, CALL_TIMEOUT).await {
-            Err(CallError::Unknown(_)) => {
-                let reads = request.2.iter().map(|key| (*key, None)).collect();
-                self.send_to_old(node, reads).await.map(Some)
-            }
-            answer => answer,
-        }
-    }
-
-    async fn send_to_old(
-        &self,
-        node: &Member,
-        totals: Vec<(u64, Option<Total>)>,
-    ) -> Result<Vec<Option<Total>>, CallError> {
-        if !node.record.holds_delta_totals() {
-            return Ok(vec![None; totals.len()]);
-        }
-        let updates = totals.into_iter().map(|(key, known)| Update { key, known, delta: None }).collect();
-        self.totals.peers.call::<UpdateTotals>(node, &(self.tenant.to_owned(), updates), CALL_TIMEOUT).await
+        self.totals.peers.call::<LockTotals>(node, &request, CALL_TIMEOUT).await
     }
 
     /// Keeps the locks while `work` runs.
@@ -232,10 +211,7 @@ impl<'a> Locks<'a> {
                 self.totals.unlock(unlock);
                 continue;
             }
-            match self.totals.peers.call::<UnlockTotals>(node, &unlock, CALL_TIMEOUT).await {
-                Err(CallError::Unknown(_)) => drop(self.send_to_old(node, unlock.totals).await?),
-                answer => answer?,
-            }
+            self.totals.peers.call::<UnlockTotals>(node, &unlock, CALL_TIMEOUT).await?;
         }
         Ok(())
     }

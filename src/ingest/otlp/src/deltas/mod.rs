@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::delta::Delta;
 use self::history::{History, Step};
-use self::majority_locks::{CachedTotals, LockTotals, Locks, UnlockTotals, UpdateTotals};
+use self::majority_locks::{CachedTotals, LockTotals, Locks, UnlockTotals};
 pub(crate) use self::totals::Amount;
 use self::totals::{Total, TotalTable, Unlock};
 use crate::budget::Budget;
@@ -115,14 +115,11 @@ impl DeltaTotals {
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
         let totals = Arc::new(Self { table: Mutex::default(), peers, views, storage, clock });
-        let (locking, unlocking, own) = (totals.clone(), totals.clone(), totals.clone());
+        let (locking, unlocking) = (totals.clone(), totals.clone());
         calls.register_blocking::<LockTotals>(move |request| Ok(locking.lock(request)));
         calls.register_blocking::<UnlockTotals>(move |request| {
             unlocking.unlock(request);
             Ok(())
-        });
-        calls.register_blocking::<UpdateTotals>(move |(tenant, updates)| {
-            Ok(own.table.lock().update(&tenant, updates, own.clock.mono_ns()))
         });
         totals
     }

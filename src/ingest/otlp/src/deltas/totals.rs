@@ -2,6 +2,7 @@
 //!
 //! Bounds: a total is forgotten after `IDLE_NS` without a delta, and all totals take at most twice `BYTES_MAX`.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
@@ -52,7 +53,6 @@ pub(crate) struct Total {
     pub t_ns: u64,
     pub amount: Amount,
     /// Tells a repetition of the last delta from another one with its time; 0 if unknown.
-    #[serde(default)]
     pub digest: u64,
 }
 
@@ -89,16 +89,6 @@ struct Lock {
     tenant: String,
     keys: HashSet<u64>,
     renewed_ns: u64,
-}
-
-/// A change of one total. Without `known` and `delta` it only reads.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Update {
-    pub key: u64,
-    /// The total as another node has it. It replaces an older one.
-    pub known: Option<Total>,
-    /// Is added afterwards.
-    pub delta: Option<Total>,
 }
 
 #[derive(Default)]
@@ -146,8 +136,7 @@ impl TotalTable {
         let Some(lock) = self.locks.remove(&token) else { return };
         totals.retain(|(key, _)| lock.keys.contains(key));
         self.forget(&lock.tenant, totals.iter().map(|(key, _)| *key));
-        let updates = totals.into_iter().map(|(key, known)| Update { key, known, delta: None });
-        self.update(&lock.tenant, updates.collect(), now_ns);
+        self.insert(&lock.tenant, totals.into_iter().filter_map(|(key, total)| Some((key, total?))), now_ns);
         if is_last {
             self.end(&lock);
         } else {
@@ -169,33 +158,21 @@ impl TotalTable {
         (own.bytes, self.bytes) = (own.bytes - bytes, self.bytes - bytes);
     }
 
-    /// Returns the total after each update; `None` if there is none, or no room for it.
-    pub fn update(&mut self, tenant: &str, updates: Vec<Update>, now_ns: u64) -> Vec<Option<Total>> {
+    /// Adds totals of keys that have none. One for which there is no room is read from the storage instead.
+    fn insert(&mut self, tenant: &str, totals: impl Iterator<Item = (u64, Total)>, now_ns: u64) {
         self.forget_idle(now_ns);
         let own = self.tenants.entry(tenant.to_owned()).or_default();
-        let mut apply = |Update { key, known, delta }: Update| {
-            if known.is_none() && delta.is_none() {
-                return own.by_key.get(&key).map(|(total, _)| total.clone());
-            }
-            let held = own.by_key.remove(&key).map(|(total, _)| total);
-            let before = held.as_ref().map_or(0, Total::bytes);
+        for (key, total) in totals {
             let max = if own.bytes < SMALL_TENANT_BYTES { 2 * BYTES_MAX } else { BYTES_MAX };
-            // Of two totals with the same time, this node's own counts.
-            let newest = known.into_iter().chain(held).max_by_key(|total| total.t_ns);
-            let mut parts = newest.into_iter().chain(delta);
-            let mut total = parts.next().filter(|_| before > 0 || self.bytes < max)?;
-            parts.for_each(|delta| total.add(delta));
-            own.bytes = own.bytes - before + total.bytes();
-            self.bytes = self.bytes - before + total.bytes();
-            // A total that has outgrown the table is read from the storage.
-            if self.bytes > 2 * BYTES_MAX {
-                (own.bytes, self.bytes) = (own.bytes - total.bytes(), self.bytes - total.bytes());
-            } else {
-                own.by_key.insert(key, (total.clone(), now_ns));
+            let bytes = total.bytes();
+            if self.bytes < max
+                && self.bytes + bytes <= 2 * BYTES_MAX
+                && let Entry::Vacant(entry) = own.by_key.entry(key)
+            {
+                entry.insert((total, now_ns));
+                (own.bytes, self.bytes) = (own.bytes + bytes, self.bytes + bytes);
             }
-            Some(total)
-        };
-        updates.into_iter().map(&mut apply).collect()
+        }
     }
 
     /// Number of totals.
@@ -226,19 +203,21 @@ impl TotalTable {
 mod tests {
     use super::*;
 
-    fn add(table: &mut TotalTable, tenant: &str, key: u64, t_ns: u64) -> Option<Amount> {
-        let delta = Some(Total { start_ms: 0, t_ns, amount: Amount::float(1.0), digest: 0 });
-        table
-            .update(tenant, vec![Update { key, known: None, delta }], t_ns)
-            .remove(0)
-            .map(|total| total.amount)
+    fn total(t_ns: u64) -> Total {
+        Total { start_ms: 0, t_ns, amount: Amount::float(1.0), digest: 0 }
+    }
+
+    /// Leaves a total with the table. Returns whether the table has kept it.
+    fn add(table: &mut TotalTable, tenant: &str, key: u64, t_ns: u64) -> bool {
+        table.lock(tenant, 1, &[key], t_ns).unwrap();
+        table.unlock(Unlock { token: 1, totals: vec![(key, Some(total(t_ns)))], is_last: true }, t_ns);
+        table.tenants[tenant].by_key.get(&key).is_some_and(|(kept, _)| kept.t_ns == t_ns)
     }
 
     #[test]
     fn a_lock_excludes_others_and_takes_its_totals_along_when_it_runs_out() {
         let table = &mut TotalTable::default();
-        // As version 0.2.0 sends it.
-        let total: Total = serde_json::from_str(r#"{"start_ms":0,"t_ns":1,"amount":{"Float":0}}"#).unwrap();
+        let total = total(1);
         let unlock = |token| Unlock { token, totals: vec![(7, Some(total.clone()))], is_last: true };
         assert_eq!([table.lock("", 1, &[7], 0), table.lock("", 2, &[8, 7], 0)], [Some(vec![None]), None]);
         table.unlock(unlock(1), 0);
@@ -252,13 +231,14 @@ mod tests {
 
     #[test]
     fn totals_are_apart_by_tenant_and_have_bounds() {
-        let (table, [one, two]) = (&mut TotalTable::default(), [1.0, 2.0].map(|v| Some(Amount::float(v))));
-        assert_eq!([add(table, "a", 0, 1), add(table, "b", 0, 2)], [one.clone(), one.clone()]);
+        let table = &mut TotalTable::default();
+        assert!(add(table, "a", 0, 1) && add(table, "b", 0, 2));
+        assert_eq!(table.count(2), 2);
         (table.bytes, table.tenants.get_mut("a").unwrap().bytes) = (BYTES_MAX, BYTES_MAX);
         assert_eq!(
             [add(table, "a", 1, 3), add(table, "a", 0, 3), add(table, "b", 1, 3)],
-            [None, two, one.clone()]
+            [false, true, true]
         );
-        assert_eq!((table.count(IDLE_NS), add(table, "a", 0, 2 * IDLE_NS), table.count(0)), (3, one, 1));
+        assert_eq!((table.count(IDLE_NS), add(table, "a", 0, 2 * IDLE_NS), table.count(0)), (3, true, 1));
     }
 }

@@ -51,8 +51,6 @@ pub struct ScrapeExchange {
     targets: Mutex<HashMap<u64, Weak<SharedTurns>>>,
     /// By job: those that have no scraper yet.
     substitutions: Mutex<BTreeMap<String, Vec<Substitution>>>,
-    /// The generation of each peer that lacks these calls.
-    old_peers: Mutex<HashMap<String, u64>>,
 }
 
 impl ScrapeExchange {
@@ -63,7 +61,6 @@ impl ScrapeExchange {
             setup,
             targets: Mutex::default(),
             substitutions: Mutex::default(),
-            old_peers: Mutex::default(),
         })
     }
 

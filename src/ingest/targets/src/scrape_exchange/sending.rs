@@ -65,9 +65,6 @@ impl ScrapeExchange {
         let peers = &self.setup.peers;
         let OfferReceiver { node, slot, patience_ms } = to;
         let Some(member) = self.reachable(&node) else { return OfferReply::Declined };
-        if self.old_peers.lock().get(&node) == Some(&member.generation) {
-            return OfferReply::OldVersion;
-        }
         let header = OfferHeader {
             from: peers.gossip.view().me.clone(),
             job: target.job.clone(),
@@ -88,13 +85,7 @@ impl ScrapeExchange {
                 }
                 response.reply
             }
-            Err(CallError::Unknown(_)) => {
-                let view = peers.gossip.view();
-                let mut old_peers = self.old_peers.lock();
-                old_peers.retain(|name, _| view.members.contains_key(name));
-                old_peers.insert(node, member.generation);
-                OfferReply::OldVersion
-            }
+            Err(CallError::Unknown(_)) => OfferReply::OldVersion,
             Err(error) => {
                 self.count_failure(&error);
                 scrape.keep_changes();

@@ -60,7 +60,7 @@ impl EndpointRequest {
             (&mut self.info.label_sets, self.endpoint.info.as_ref().map_or(0, |info| info.label_sets.len()));
         sets.retain(|set| self.endpoint.sidecar.is_some() || endpoints.selects(set));
         if sets.len() < all {
-            // An earlier Koios does not match the label of its slots.
+            // A Koios of another cluster need not match the label of its slots.
             let slot = self.info.slot_label.map(|_| REPLICA_LABEL);
             self.only = sets.iter().map(|set| set.without(slot.as_slice())).collect();
         }

@@ -211,11 +211,6 @@ impl Querier {
         union: &SelectUnion,
         of_tenant: &[Matcher],
     ) -> Option<FetchedUnion> {
-        // Nodes before 0.3.0 ignore `needed`, and would read all series of the tenant.
-        let version = &run.view.local_member()?.record.version;
-        if run.view.members.values().any(|m| m.is_alive() && m.record.version != *version) {
-            return None;
-        }
         let (data, (mint, maxt)) = (&self.coordinator.local_querier, union.range);
         let needed: Arc<[_]> = union.selectors().map(|matchers| [matchers, of_tenant].concat()).collect();
         let catalogue = data.catalogue.load_full();

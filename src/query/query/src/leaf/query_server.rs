@@ -60,7 +60,7 @@ impl QueryServer {
     /// Waits for the turn of a request, and sets its timeout to what is left. Returns the data of this node, read in the share
     /// of the tenant with this mark. The default tenant has no mark, and its work is ranked only by the time that it has used.
     ///
-    /// If the turn does not come in time another node may be free. Nodes of older versions take that for an unreachable peer.
+    /// If the turn does not come in time another node may be free.
     pub(super) async fn admit(
         &self,
         peer: SocketAddr,
@@ -129,7 +129,7 @@ impl QueryService for QueryServer {
         let (permit, querier) = self.admit(peer, selected_mark(&matchers), kind, &mut scope).await?;
         let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
         let answer = querier.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
-        let replies = response_messages(answer, request.takes_list).map(move |r| {
+        let replies = response_messages(answer).map(move |r| {
             let _held = &permit;
             Ok(r)
         });
@@ -172,7 +172,7 @@ impl QueryService for QueryServer {
 }
 
 /// Splits a response into messages; the last one has the trailer.
-fn response_messages(answer: FragmentResponse, takes_list: bool) -> impl Iterator<Item = pb::SelectReply> {
+fn response_messages(answer: FragmentResponse) -> impl Iterator<Item = pb::SelectReply> {
     let (mut trailer, list) = (Some(fragment_pb::trailer_to_pb(&answer)), answer.series);
     let mut next = 0;
     std::iter::from_fn(move || {
@@ -183,9 +183,6 @@ fn response_messages(answer: FragmentResponse, takes_list: bool) -> impl Iterato
             next += 1;
         }
         let trailer = trailer.take_if(|_| next == list.series.len());
-        Some(pb::SelectReply {
-            trailer,
-            ..fragment_pb::reply_to_pb(&list, &list.series[from..next], takes_list)
-        })
+        Some(pb::SelectReply { trailer, ..fragment_pb::reply_to_pb(&list, &list.series[from..next]) })
     })
 }

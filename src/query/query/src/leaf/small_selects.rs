@@ -171,20 +171,20 @@ impl QueryServer {
             if !answer.series.series.is_empty() || !answer.missing.is_empty() {
                 return None;
             }
-            return Some(to_reply(answer, select.takes_list));
+            return Some(to_reply(answer));
         }
         if !data.is_small(&scope, &matchers) {
             return None;
         }
         let (peer, mark) = (old_samples.address_of(&request.node)?, selected_mark(&matchers));
         let (_permit, querier) = self.admit(peer, mark, RequestKind::Small, &mut scope).await.ok()?;
-        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, select.takes_list))
+        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?))
     }
 }
 
-fn to_reply(answer: FragmentResponse, takes_list: bool) -> pb::SmallSelectReply {
+fn to_reply(answer: FragmentResponse) -> pb::SmallSelectReply {
     let trailer = fragment_pb::trailer_to_pb(&answer);
-    let series = fragment_pb::reply_to_pb(&answer.series, &answer.series.series, takes_list);
+    let series = fragment_pb::reply_to_pb(&answer.series, &answer.series.series);
     pb::SmallSelectReply { reply: Some(pb::SelectReply { trailer: Some(trailer), ..series }) }
 }
 

@@ -274,7 +274,6 @@ mod tests {
         let others = [CopyStep::List(bits()), CopyStep::Send(bits())];
         for step in finds.into_iter().chain(others).chain(reads) {
             let message = step.clone().encode();
-            assert!(message[0] >= 16, "released versions would take it for a step of theirs");
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
             assert_eq!(format!("{:?}", CopyStep::decode(message)), format!("{:?}", Some(step)));
         }
@@ -284,14 +283,6 @@ mod tests {
         };
         assert_eq!([FORMAT - 1, FORMAT, FORMAT + 1].map(|format| find(format, 0)), [false, true, false]);
         assert!(!find(FORMAT, GROUP_BITS_MAX + 1));
-        assert!(
-            (8..=12).all(|first| CopyStep::decode(vec![first, 0, 0, 0, 0]).is_none()),
-            "steps up to 0.3.0"
-        );
-        assert!(
-            CopyStep::decode(vec![6, 0]).or(CopyStep::decode(vec![7, 0, 1, 0])).is_none(),
-            "steps of 0.2.0"
-        );
     }
 
     #[test]

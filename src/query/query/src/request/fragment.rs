@@ -33,10 +33,9 @@ pub struct FragmentRequest {
     pub samples_max: u64,
     /// Which of the series.
     pub shard: FragmentShard,
-    /// If there are any, only the series of these selectors are needed. They all satisfy the matchers of the request. Nodes before 0.3.0
-    /// send the other series too.
+    /// If there are any, only the series of these selectors are needed. They all satisfy the matchers of the request.
     pub needed: Arc<[Vec<Matcher>]>,
-    /// For labels: of the head and of each block, only this many matching series are read. Nodes before 0.3.0 read all.
+    /// For labels: of the head and of each block, only this many matching series are read.
     pub series_limit: usize,
     /// The node may answer with a number of shards instead of data.
     pub may_split: bool,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use koios_chunk::{Chunk, Encoding, InternedList, InternedSeries, SeriesChunks};
+use koios_chunk::{InternedList, InternedSeries};
 use koios_cluster::Member;
-use koios_model::{Labels, MatchType, Matcher, ReplicaSlot};
+use koios_model::{MatchType, Matcher};
 use koios_promql::{WireReader, WireWriter};
 use koios_proto::peer as pb;
 use koios_scheduler::{Purpose, Requester};
@@ -48,8 +48,7 @@ pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, de
         bytes_max: s.bytes_max,
         samples_max: s.samples_max,
         shard_index: s.shard.index,
-        // Nodes of older versions do not know shards, and are never asked for one.
-        shard_count: if s.shard == FragmentShard::WHOLE { 0 } else { s.shard.count },
+        shard_count: s.shard.count,
         needed: s.needed.iter().map(|matchers| pb::Selector { matchers: matchers_to_pb(matchers) }).collect(),
         series_limit: if s.series_limit == usize::MAX { 0 } else { s.series_limit as u64 },
         may_split: s.may_split,
@@ -85,7 +84,6 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
         whole_bucket: s.whole_bucket,
         series_max: s.series_max,
         bytes_max: s.bytes_max,
-        // Coordinators of older versions send no limit on samples.
         samples_max: if s.samples_max == 0 { u64::MAX } else { s.samples_max },
         shard: FragmentShard { index: s.shard_index, count },
         needed: s
@@ -127,48 +125,11 @@ pub(crate) fn matchers_from_pb(matchers: &[pb::Matcher]) -> Result<Vec<Matcher>,
     matchers.iter().map(one).collect()
 }
 
-/// Names and values in turn.
-pub(crate) fn labels_to_pb(labels: &Labels) -> Vec<String> {
-    labels.iter().flat_map(|(n, v)| [n.to_owned(), v.to_owned()]).collect()
-}
-
-/// Decodes labels from a peer.
-///
-/// # Errors
-/// When a name has no value.
-pub(crate) fn labels_from_pb(texts: &[String]) -> Result<Labels, String> {
-    let (pairs, rest) = texts.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err("a label without a value".to_owned());
-    }
-    let is_sorted = pairs.is_sorted_by(|a, b| a[0] < b[0]) && pairs.iter().all(|p| !p[1].is_empty());
-    let pairs = pairs.iter().map(|[name, value]| (name.as_str(), value.as_str()));
-    Ok(if is_sorted { Labels::from_sorted(pairs) } else { Labels::from_pairs(pairs) })
-}
-
-/// A message with some series of a list, in the form that the asker can read.
-pub(crate) fn reply_to_pb(
-    list: &InternedList,
-    series: &[InternedSeries],
-    takes_list: bool,
-) -> pb::SelectReply {
-    if takes_list {
-        let mut w = WireWriter::default();
-        write_series(&mut w, list, series);
-        return pb::SelectReply { list: w.0, ..pb::SelectReply::default() };
-    }
-    let chunk = |c: &Chunk| pb::Chunk {
-        min_time: c.min_time,
-        max_time: c.max_time,
-        encoding: c.encoding as u32,
-        data: c.data.clone(),
-    };
-    let one = |s: &InternedSeries| pb::Series {
-        labels: labels_to_pb(&list.labels_of(s)),
-        slot: u32::from(s.slot.0),
-        chunks: list.chunks_of(s).iter().map(chunk).collect(),
-    };
-    pb::SelectReply { series: series.iter().map(one).collect(), ..pb::SelectReply::default() }
+/// A message with some series of a list.
+pub(crate) fn reply_to_pb(list: &InternedList, series: &[InternedSeries]) -> pb::SelectReply {
+    let mut w = WireWriter::default();
+    write_series(&mut w, list, series);
+    pb::SelectReply { list: w.0, trailer: None }
 }
 
 /// Takes the series out of a message from a peer.
@@ -176,23 +137,8 @@ pub(crate) fn reply_to_pb(
 /// # Errors
 /// What is wrong with them.
 pub(crate) fn take_series(reply: &mut pb::SelectReply) -> Result<InternedList, String> {
-    if reply.list.is_empty() {
-        return reply.series.drain(..).map(series_from_pb).collect();
-    }
     let whole = Bytes::from(std::mem::take(&mut reply.list));
     read_series(&mut WireReader::new(&whole), &whole).ok_or_else(|| "the series are malformed".to_owned())
-}
-
-fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
-    let labels = labels_from_pb(&s.labels)?;
-    let slot = u8::try_from(s.slot).map_err(|_| format!("slot {} does not exist", s.slot))?;
-    let chunk = |c: pb::Chunk| {
-        let encoding = u8::try_from(c.encoding).ok().and_then(Encoding::from_u8);
-        let encoding = encoding.ok_or_else(|| format!("unknown chunk encoding {}", c.encoding))?;
-        Ok(Chunk { min_time: c.min_time, max_time: c.max_time, encoding, data: c.data })
-    };
-    let chunks = s.chunks.into_iter().map(chunk).collect::<Result<_, String>>()?;
-    Ok(SeriesChunks { labels, slot: ReplicaSlot(slot), chunks })
 }
 
 /// Encodes which parts were served and which are missing.
@@ -259,7 +205,8 @@ pub(crate) fn merge_trailer(t: pb::Trailer, answer: &mut FragmentResponse) -> Re
 mod tests {
     use super::*;
     use crate::testing::member;
-    use koios_model::{BlockId, SampleColumns};
+    use koios_chunk::SeriesChunks;
+    use koios_model::{BlockId, Labels, ReplicaSlot, SampleColumns};
 
     #[test]
     fn the_account_of_an_answer_survives_the_wire() {
@@ -320,14 +267,10 @@ mod tests {
             slot: ReplicaSlot(1),
             chunks: koios_chunk::encode_xor(&samples, 120),
         };
-        let texts = ["b", "2", "a", "1", "c", ""].map(str::to_owned);
-        assert_eq!(labels_from_pb(&texts).unwrap(), Labels::from_pairs([("a", "1"), ("b", "2")]));
         let sent = [series.clone(), SeriesChunks { labels: series.labels.with("b", "é"), ..series }];
         let list = InternedList::from_iter(sent.clone());
-        for takes_list in [false, true] {
-            let back = take_series(&mut reply_to_pb(&list, &list.series, takes_list)).unwrap();
-            assert_eq!(Vec::from_iter(back.into_series()), sent);
-        }
+        let back = take_series(&mut reply_to_pb(&list, &list.series)).unwrap();
+        assert_eq!(Vec::from_iter(back.into_series()), sent);
     }
 
     #[test]
@@ -341,10 +284,7 @@ mod tests {
         );
         assert!(scope_from_pb(&pb::Scope { blocks: vec!["../x".into()], ..Default::default() }).is_err());
         assert!(scope_from_pb(&pb::Scope { shard_index: 3, shard_count: 3, ..Default::default() }).is_err());
-        assert!(series_from_pb(pb::Series { labels: vec!["a".into()], ..Default::default() }).is_err());
-        assert!(series_from_pb(pb::Series { slot: 999, ..Default::default() }).is_err());
-        let odd = pb::Chunk { encoding: 200, ..Default::default() };
-        assert!(series_from_pb(pb::Series { chunks: vec![odd], ..Default::default() }).is_err());
+        assert!(take_series(&mut pb::SelectReply { list: vec![1], trailer: None }).is_err());
         let bad = pb::Matcher { kind: 2, name: "a".into(), value: "(".into() };
         assert!(matchers_from_pb(&[bad]).is_err());
     }

@@ -1,8 +1,4 @@
 //! Pushdown requests as protobuf. Messages from a peer are checked.
-//!
-//! Nodes of version 0.1.0 have other steps, and sums that depend on their order. They never set `Scope::own` in a request
-//! and refuse one that has it. This version does the opposite, so that each falls back to fetching chunks from the other.
-//! So do all nodes whose steps have another format (`copies_wire`).
 
 use koios_promql::{EngineOptions, PushdownParts, QueryParams};
 use koios_proto::peer as pb;
@@ -62,7 +58,7 @@ pub(crate) fn request_from_pb(
         return Err(format!("a query of {} bytes, at most {QUERY_BYTES_MAX}", r.query.len()));
     }
     if !scope.own || scope.may_split {
-        return Err("this version has another pushdown".to_owned());
+        return Err("a pushdown includes the head, and is not split".to_owned());
     }
     let options = EngineOptions {
         delayed_name_removal: r.delayed_name_removal,
@@ -121,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_not_trusted_and_the_earlier_version_is_refused() {
+    fn peers_are_not_trusted() {
         assert!(request_from_pb(pb::EvaluateRequest::default(), scope()).is_err());
         let long = pb::EvaluateRequest { query: "x".repeat(QUERY_BYTES_MAX + 1), ..Default::default() };
         assert!(request_from_pb(long, pushdown_request().scope).is_err());

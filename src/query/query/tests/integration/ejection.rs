@@ -10,17 +10,17 @@ use koios_model::BlockId;
 use koios_model::clock::SystemClock;
 use koios_peer_calls::Binary;
 use koios_peer_calls::CallError;
-use koios_peer_calls::PeerClients;
 use koios_peer_calls::api_calls::CleanTombstones;
 use koios_peer_calls::health_calls;
+use koios_peer_calls::{Addressee, PeerCalls, PeerClients, PeerService};
 use koios_placement::scrape_handover::slot_owners;
-use koios_proto::peer::peer_server::PeerServer;
 use koios_query::coordinator::fragment_plan::block_candidates;
 use koios_runtime::Tasks;
+use koios_scheduler::request_admission::RequestAdmission;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-use crate::nodes::{self, Old};
+use crate::nodes::{self, NoPushdown};
 
 const TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -83,12 +83,23 @@ async fn who_does_not_answer_health_calls_is_asked_last_and_keeps_what_it_owns()
     assert!(!ejected(&restarted), "another process may be well");
 }
 
-/// A peer that answers reports, on a free port or on the given one.
+/// A peer that answers `Members`, on a free port or on the given one.
 async fn serve(addr: Option<SocketAddr>) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind(addr.unwrap_or(([127, 0, 0, 1], 0).into())).await.unwrap();
     let addr = listener.local_addr().unwrap();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let server = tonic::transport::Server::builder().add_service(PeerServer::new(Old(None)));
+    let (calls, clock) = (PeerCalls::default(), SystemClock::shared());
+    calls.register_blocking::<Members>(|()| Ok(Binary(b"[]".to_vec())));
+    let service = PeerService {
+        addressee: Addressee { node: "b".to_owned(), generation: 1 },
+        ring: Arc::new(KeyRing::new("test", &[])),
+        clock: clock.clone(),
+        queries: Arc::new(NoPushdown(None)),
+        calls,
+        replica_writer: None,
+        writes: RequestAdmission::new(1, 1, clock),
+    };
+    let server = tonic::transport::Server::builder().add_service(service.into_server());
     tokio::spawn(server.serve_with_incoming(incoming));
     addr
 }
@@ -111,7 +122,7 @@ async fn an_answer_brings_a_peer_back_at_once() {
     within("it is back", Duration::from_secs(5), back).await;
     assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Binary(b"[]".to_vec())));
     let refused = peers.call::<CleanTombstones>(&b, &(), Duration::from_secs(5)).await;
-    assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
+    assert!(matches!(refused, Err(CallError::Unknown(_))), "{refused:?}");
 }
 
 /// An address whose first connection is closed at the first request, as HTTP/2 servers do when other requests on it

@@ -166,13 +166,10 @@ impl ArrivalLog {
 
     /// Answers the sender of a queue.
     pub fn answer(&self, request: LogRequest, head: &dyn Head) -> (LogReply, Vec<u8>) {
-        let LogRequest { queue, mut identities, by_target, progress, wanted } = request;
-        if identities.is_empty() {
-            identities.push(QueueIdentity::at_position(queue));
-        }
+        let LogRequest { identities, by_target, progress, wanted, .. } = request;
         let mut recent = self.recent.lock();
         recent.note_expired(head.expired_until_ms());
-        let queue = recent.ids_of(&identities)[0];
+        let Some(&queue) = recent.ids_of(&identities).first() else { return Default::default() };
         let mut reply = LogReply {
             generation: self.me.generation,
             has_queue: recent.would_send(queue),

@@ -65,7 +65,7 @@ impl Session {
         let Some(window) = self.progress.window.or_else(|| self.next_window()) else {
             return Ok(Duration::ZERO);
         };
-        let (logs, _) = self.ask_all(LogContent::Unsent { bytes: 0 }).await?;
+        let logs = self.ask_all(LogContent::Unsent { bytes: 0 }).await?;
         let times = (Self::first_unread(window, &logs), window.range.1);
         let Some(stored) = self.read_window(window, times).await else { return Ok(Duration::ZERO) };
         let is_retry =

@@ -22,8 +22,6 @@ const LABELS_MAX: usize = 10_000;
 const PAUSE_MS: (i64, i64) = (50, 5_000);
 /// The longest pause while the samples of a step fill a request.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// How late the samples of a node without a log may be, milliseconds.
-const WITHOUT_LOG_LATE_MS: i64 = 30_000;
 
 /// Why the batches of a node cannot be used.
 enum Unusable {
@@ -49,12 +47,8 @@ impl Session {
 
     pub(super) async fn send_logs(&mut self) -> Result<Duration, Replaced> {
         let now_ms = self.queue.clock.now_ms();
-        let (pages, lacks_log) = self.ask_all(LogContent::Unsent { bytes: self.page_bytes() }).await?;
+        let pages = self.ask_all(LogContent::Unsent { bytes: self.page_bytes() }).await?;
         self.lost.extend(pages.iter().flat_map(|(_, reply, _)| reply.lost.iter()));
-        if lacks_log {
-            self.lost
-                .add(((self.progress.read_ms - WITHOUT_LOG_LATE_MS).max(self.progress.since_ms), now_ms));
-        }
         let nodes = self.cluster.nodes();
         self.progress.cursors.retain(|name, _| nodes.iter().any(|(node, _)| node == name));
         let age_min = pages.iter().filter_map(age_of_cut).max();

@@ -64,14 +64,9 @@ impl Queue {
     }
 }
 
-/// Why a node did not answer.
+/// A node is down or cannot be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoReply {
-    /// It is down or cannot be reached.
-    Away,
-    /// It runs a version that has no log.
-    NoLog,
-}
+pub struct NoReply;
 
 /// Which stored samples are read.
 #[derive(Clone, Copy, Debug)]

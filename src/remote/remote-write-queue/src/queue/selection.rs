@@ -82,11 +82,7 @@ impl SeriesTable {
         samples.sort_by_key(|sample| (sample.series, sample.t));
         for sample in samples {
             let Some(series) = self.series.get_mut(sample.series as usize) else { break };
-            let at = (sample.t, sample.t);
-            // A sender of version 0.3.0 or earlier holds back the samples of failed scrapes.
-            let is_held =
-                progress.held.contains(at) && (is_stale(sample.v) || series.is_up && sample.v == 0.0);
-            if !stored.contains(at) && !is_held {
+            if !stored.contains((sample.t, sample.t)) {
                 series.sent.insert(sample.t);
             }
         }

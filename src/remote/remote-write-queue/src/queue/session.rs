@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use super::backlog::BacklogReader;
 use super::series_table::SeriesTable;
-use super::{Cluster, FamilyMetadata, NoReply, Queue, compute};
+use super::{Cluster, FamilyMetadata, Queue, compute};
 use crate::messages::{LogContent, LogReply, LogRequest};
 use crate::records::Sample;
 use crate::request::Delivery;
@@ -45,7 +45,7 @@ impl Session {
         // Also nodes that seem to be down: this one may have been paused.
         let nodes = Vec::from_iter(cluster.nodes().into_iter().map(|(name, _)| name));
         let inquiry = queue.request(None, LogContent::Nothing);
-        let (replies, _) = ask(&*cluster, nodes, &inquiry).await;
+        let replies = ask(&*cluster, nodes, &inquiry).await;
         let known = replies.iter().filter_map(|(_, reply, _)| reply.newer.as_ref());
         let newest = known.reduce(|a, b| if b.is_newer_than(a) { b } else { a }).cloned();
         let is_sender = |(node, reply, _): &NodeReply, sender: &Process| {
@@ -107,18 +107,18 @@ impl Session {
         self.queue.request(Some(self.progress.clone()), wanted)
     }
 
-    /// Gives the progress to the nodes that can answer. Returns their replies, and whether one has no log.
-    pub(super) async fn ask_all(&self, wanted: LogContent) -> Result<(Vec<NodeReply>, bool), Replaced> {
-        let (replies, lacks_log) = ask(&*self.cluster, self.answering(), &self.request(wanted)).await;
+    /// Gives the progress to the nodes that can answer. Returns their replies.
+    pub(super) async fn ask_all(&self, wanted: LogContent) -> Result<Vec<NodeReply>, Replaced> {
+        let replies = ask(&*self.cluster, self.answering(), &self.request(wanted)).await;
         if replies.iter().any(|(_, reply, _)| reply.newer.is_some()) {
             return Err(Replaced);
         }
-        Ok((replies, lacks_log))
+        Ok(replies)
     }
 
     /// The replies of the nodes that answer a request that concerns no log.
     pub(super) async fn collect(&self, wanted: LogContent) -> Vec<NodeReply> {
-        ask(&*self.cluster, self.answering(), &self.queue.request(None, wanted)).await.0
+        ask(&*self.cluster, self.answering(), &self.queue.request(None, wanted)).await
     }
 
     pub(super) fn answering(&self) -> Vec<String> {
@@ -126,13 +126,12 @@ impl Session {
     }
 }
 
-/// The replies of the nodes that answer, and whether a node has no log.
-async fn ask(cluster: &dyn Cluster, nodes: Vec<String>, request: &LogRequest) -> (Vec<NodeReply>, bool) {
+/// The replies of the nodes that answer.
+async fn ask(cluster: &dyn Cluster, nodes: Vec<String>, request: &LogRequest) -> Vec<NodeReply> {
     let results = join_all(Vec::from_iter(nodes.iter().map(|node| cluster.ask(node, request)))).await;
-    let lacks_log = results.iter().any(|result| matches!(result, Err(NoReply::NoLog)));
     let replies = nodes.into_iter().zip(results).filter_map(|(node, result)| {
         let (reply, data) = result.ok()?;
         Some((node, reply, data))
     });
-    (replies.collect(), lacks_log)
+    replies.collect()
 }

@@ -206,16 +206,3 @@ fn each_sample_arrives_or_is_counted_with_cut_links_reloads_and_retries() {
         run.check(seed);
     }
 }
-
-#[test]
-fn samples_that_only_nodes_without_a_log_have_are_read_from_the_storage() {
-    let mut run = Run::new(1, 3, true);
-    run.world.shared.nodes.lock()[1..].iter_mut().for_each(|node| node.is_old = true);
-    // Samples from before the queue are not read.
-    run.world.run(30);
-    run.run(Faults::None);
-    run.check_account(1);
-    for (labels, wanted) in &run.wanted {
-        assert_eq!(run.world.received(labels).len(), wanted.len(), "{labels}");
-    }
-}

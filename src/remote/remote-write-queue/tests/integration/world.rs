@@ -40,8 +40,6 @@ impl Rng {
 pub struct Node {
     /// `None` while it is down.
     pub log: Option<Arc<ArrivalLog>>,
-    /// Like a node of a version without a log.
-    pub is_old: bool,
     pub has_lost_disk: bool,
     generation: u64,
     /// The position is the reference.
@@ -233,8 +231,8 @@ impl Cluster for Handle {
             let at: usize = node.parse().unwrap();
             let node = &self.0.nodes.lock()[at];
             let request = serde_json::from_str(&serde_json::to_string(request).unwrap()).unwrap();
-            let log = node.log.as_ref().filter(|_| self.reaches(at)).ok_or(NoReply::Away)?;
-            if node.is_old { Err(NoReply::NoLog) } else { Ok(log.answer(request, node)) }
+            let log = node.log.as_ref().filter(|_| self.reaches(at)).ok_or(NoReply)?;
+            Ok(log.answer(request, node))
         };
         self.0.maybe_pause(8).await;
         reply
@@ -362,10 +360,8 @@ impl World {
         let (queue, shared) = (self.queue.clone(), self.shared.clone());
         self.senders[at] = Some(Box::pin(async move {
             loop {
-                let is_old = shared.nodes.lock()[at].is_old;
-                if !is_old
-                    && let Some(mut session) =
-                        Session::begin(queue.clone(), Arc::new(Handle(shared.clone(), at)), &me).await
+                if let Some(mut session) =
+                    Session::begin(queue.clone(), Arc::new(Handle(shared.clone(), at)), &me).await
                 {
                     queue.status.set_sender(true);
                     while let Some(pause) = session.step().await {

@@ -85,20 +85,6 @@ fn files_with_one_name_in_several_directories_stay_apart() {
 }
 
 #[test]
-fn groups_are_shared_with_an_earlier_version_and_taken_over_from_it() {
-    let known = groups(&[["mail", "m"], ["shop", "s"]], 1);
-    let earlier = GroupsReport { short_keys: None, ..report(&known) };
-    let assigned = assign(0, &known, &[report(&known), earlier.clone(), earlier], 0);
-    assert!(assigned.iter().all(|a| a.progress.map(|p| p.schedule_hash) == Some(a.loaded.key)));
-    // That version ranks the nodes by the short key.
-    let as_earlier =
-        known.iter().map(|g| Arc::new(LoadedGroup { key: g.short_key, ..LoadedGroup::clone(g) }));
-    let as_earlier: Groups = as_earlier.collect();
-    let there = assign(1, &as_earlier, &[(); 3].map(|()| report(&as_earlier)), 0);
-    assert!(assigned.iter().zip(&there).all(|(a, b)| a.owner == b.owner));
-}
-
-#[test]
 fn owners_follow_each_change_between_two_assignments() {
     use koios_test_members::{member, view_of};
 

@@ -64,7 +64,7 @@ pub(crate) fn request(
     tenants: Option<&TenantScope>,
 ) -> api_calls::ExemplarsRequest {
     let selectors = selector_texts(&expr.selectors(), tenants);
-    api_calls::ExemplarsRequest { selectors, start, end, known_digests: Some(BTreeSet::new()) }
+    api_calls::ExemplarsRequest { selectors, start, end, known_digests: BTreeSet::new() }
 }
 
 impl ClusterApiResources {
@@ -97,7 +97,7 @@ impl ClusterApiResources {
         let own = self.own_report::<Exemplars>(&request).await;
         let (own, warnings) = read_reports::<Exemplars, _>(own, read_report).await;
         let (mut all, digests) = own.into_iter().next().unwrap_or_default().1;
-        request.known_digests = Some(digests);
+        request.known_digests = digests;
         let others = self.peer_reports::<Exemplars>(&request).await;
         let (others, of_others) = read_reports::<Exemplars, _>(others, read_report).await;
         all.extend(others.into_iter().flat_map(|(_, (series, _))| series));
@@ -121,9 +121,6 @@ impl ClusterApiResources {
 
 /// The series in the response of a node, and their digests.
 fn read_report(Binary(body): Binary) -> serde_json::Result<(Vec<EncodedSeries>, BTreeSet<u64>)> {
-    if body.starts_with(b"[") {
-        return Ok((encode(serde_json::from_slice::<Vec<SeriesExemplars>>(&body)?)?, BTreeSet::new()));
-    }
     let mut lines = std::str::from_utf8(&body).map_err(serde::de::Error::custom)?.lines();
     let header: ExemplarsHeader = serde_json::from_str(lines.next().unwrap_or_default())?;
     let series = header.series.into_iter().zip(lines);
@@ -169,18 +166,25 @@ mod tests {
 
     use super::{Binary, read_report};
 
-    fn merge(reports: &[impl ToString]) -> Value {
-        let all = reports.iter().flat_map(|report| read_report(Binary(report.to_string().into())).unwrap().0);
-        serde_json::from_str(&super::merge(all.collect()).unwrap()).unwrap()
+    /// Merges lists of series, which nodes have sent as lines.
+    fn merge(reports: &[Value]) -> Value {
+        let read = |report: &Value| {
+            let all = report.as_array().unwrap();
+            let header =
+                json!({"series": Value::from_iter(all.iter().map(|s| json!([s["seriesLabels"], 7])))});
+            let lines = String::from_iter(all.iter().map(|s| format!("\n{}", s["exemplars"])));
+            read_report(Binary(format!("{header}{lines}").into())).unwrap().0
+        };
+        serde_json::from_str(&super::merge(reports.iter().flat_map(read).collect()).unwrap()).unwrap()
     }
 
     #[test]
-    fn lines_are_merged_with_the_list_of_an_older_node() {
+    fn the_series_of_all_nodes_are_sorted_and_merged() {
         let [x, y] = ["x\n", "y"].map(|id| json!({"labels": {"id": id}, "value": "1", "timestamp": 1.5}));
         let series = |a: &str, all: Value| json!({"seriesLabels": {"a": a}, "exemplars": all});
-        let lines = format!("{}\n[{x}]\n[{y}]", json!({"series": [[{"a": "2"}, 7], [{"a": "1"}, 8]]}));
-        let list = json!([series("1", json!([x]))]).to_string();
-        assert_eq!(merge(&[lines, list]), json!([series("1", json!([x, y])), series("2", json!([x]))]));
+        let reports =
+            [json!([series("2", json!([x])), series("1", json!([y]))]), json!([series("1", json!([x]))])];
+        assert_eq!(merge(&reports), json!([series("1", json!([x, y])), series("2", json!([x]))]));
     }
 
     #[test]
@@ -199,6 +203,6 @@ mod tests {
         let report = |times: &[f64]| json!([{"seriesLabels": {"a": "1"}, "exemplars": times.iter().map(|t| e(*t)).collect::<Vec<_>>()}]);
         let merged = merge(&[report(&[2.0, 3.0]), report(&[1.0, 2.0])]);
         assert_eq!(merged, report(&[1.0, 2.0, 3.0]));
-        assert_eq!(merge(&[""; 0]), json!([]));
+        assert_eq!(merge(&[]), json!([]));
     }
 }

@@ -10,13 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use koios_cluster::{ClusterView, Member, NodeRole};
 use koios_model::Clock;
-use koios_peer_calls::api_calls::Metrics;
-use koios_peer_calls::{CallError, PeerCalls};
+use koios_peer_calls::PeerCalls;
 use koios_query::Querier;
 use tokio::sync::Mutex;
 
 use super::events::{EventHistory, TRANSFER_MAX};
-use super::released;
 use super::report::{EventsCall, EventsRequest, NodeReport, ReportCall, ReportRequest};
 
 /// How long the reports of a round are used, nanoseconds.
@@ -106,13 +104,7 @@ impl ReportCollector {
             if is_me {
                 return self.calls.call::<ReportCall>(&request).await.ok();
             }
-            match peers.call::<ReportCall>(m, &request, TIMEOUT).await {
-                Err(CallError::Unknown(_)) => {
-                    let metrics = peers.call::<Metrics>(m, &(), TIMEOUT).await.ok()?;
-                    Some(released::report(m, &String::from_utf8_lossy(&metrics.0), self.clock.now_ms()))
-                }
-                other => other.ok(),
-            }
+            peers.call::<ReportCall>(m, &request, TIMEOUT).await.ok()
         };
         tokio::time::timeout(TIMEOUT, report).await.ok().flatten().ok_or(NO_ANSWER)
     }

@@ -184,7 +184,7 @@ fn update(
             m.shown_state()
         )),
         // The leader would have named the group itself if it still worked on it.
-        (_, Some(m)) if reports.of(m).is_some_and(|report| !report.is_partial) => CompactionGroup {
+        (_, Some(m)) if reports.of(m).is_some() => CompactionGroup {
             leader: None,
             ..waiting("the next round decides whether work is left".to_owned())
         },

@@ -9,7 +9,6 @@ pub mod compaction;
 pub(crate) mod event_file;
 pub mod events;
 pub mod load;
-mod released;
 pub mod report;
 pub mod spans;
 #[cfg(test)]
@@ -45,7 +44,7 @@ pub struct OverviewRequest {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeDetails {
-    /// Why the other fields are empty or incomplete.
+    /// Why the other fields are empty.
     pub no_report: Option<String>,
     /// The load now.
     pub load: Load,
@@ -112,7 +111,7 @@ fn details(input: &StatusInput<'_>, m: &Member, reports: &Reports, request: &Ove
         return NodeDetails { no_report: Some(reports.why_none(m)), ..NodeDetails::default() };
     };
     NodeDetails {
-        no_report: report.is_partial.then(|| "it runs an older version".to_owned()),
+        no_report: None,
         load: report.load.clone(),
         graphs: report.graphs.for_range(&report.long_graphs, request.timeline.range_ms.unwrap_or(0)).clone(),
         disk_forecast: report.disk_forecast,

@@ -67,9 +67,6 @@ pub struct NodeReport {
     pub bucket: Option<BucketReport>,
     /// Time of the last event that the node itself has recorded.
     pub last_event: i64,
-    /// Whether the report was derived from the metrics of a version without reports.
-    #[serde(skip)]
-    pub is_partial: bool,
 }
 
 impl NodeReport {

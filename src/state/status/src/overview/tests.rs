@@ -216,21 +216,6 @@ fn a_node_without_a_majority_may_not_stop() {
 }
 
 #[test]
-fn the_metrics_of_a_released_node_are_a_report() {
-    let metrics = "# HELP koios_safe_to_stop Whether 1\nkoios_safe_to_stop 1\nprometheus_tsdb_head_series 12\n\
-        prometheus_tsdb_head_series_created_total 99\nprometheus_rule_group_rules{rule_group=\"a b\"} 7\n\
-        koios_actors_running{actor=\"shard\"} 2\nkoios_actor_restarts_total{actor=\"shard\"} 3\n";
-    let report = released::report(&member("a", "a"), metrics, NOW);
-    assert_eq!(
-        (report.load.series, report.load.rule_groups, report.load.targets),
-        (Some(12.0), Some(1.0), None)
-    );
-    assert_eq!(report.may_stop.unwrap().verdict, StopVerdict::Yes);
-    let shard = ActorStatus { name: "shard".into(), running: 2, restarts: 3, ..ActorStatus::default() };
-    assert_eq!(report.actors, [shard]);
-}
-
-#[test]
 fn what_several_nodes_see_is_one_event() {
     let c = Cluster::new();
     let seen_by = |observer, delay| {

@@ -89,7 +89,7 @@ fn graph(values: &[f64], columns: usize) -> String {
 
 fn load_row(name: &str, node: &NodeDetails) -> Vec<String> {
     let (load, graphs) = (&node.load, &node.graphs);
-    if let Some(why) = node.no_report.as_ref().filter(|_| *load == Default::default()) {
+    if let Some(why) = &node.no_report {
         return vec![name.to_owned(), format!("no figures: {why}")];
     }
     let with_graph =

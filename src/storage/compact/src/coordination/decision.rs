@@ -30,7 +30,7 @@ pub enum BlockDecision {
     Commit {
         /// Its whole meta.json.
         meta: String,
-        /// Empty. Versions up to 0.2.0 name a plan here, and cannot read a key without the field.
+        /// Empty, and not used. The previous release cannot read a key without the field.
         plan: String,
         /// The group of the lease under which it was made.
         group: String,

@@ -303,20 +303,13 @@ impl EndpointClient {
     /// # Errors
     /// When it does not answer in time. `FailedPrecondition` when the peer that was asked for its sidecar has none.
     pub async fn info(&self, timeout: Duration) -> Result<EndpointInfo, Status> {
-        let (channel, is_sidecar) = match &self.transport {
-            EndpointTransport::Grpc(channel) => (channel, false),
-            EndpointTransport::SidecarOfPeer(channel) => (channel, true),
+        let channel = match &self.transport {
+            EndpointTransport::Grpc(channel) | EndpointTransport::SidecarOfPeer(channel) => channel,
             EndpointTransport::LocalSidecar(source) => return with_timeout(timeout, source.info()).await,
             EndpointTransport::RemoteRead(_) => return Err(Status::unimplemented(ONLY_SERIES)),
         };
         let mut client = InfoClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let response = with_timeout(timeout, client.info(self.sign(InfoRequest {}, &[], timeout))).await?;
-        // A node that does not know the header answered for the whole cluster.
-        if is_sidecar && !response.metadata().contains_key(SIDECAR_HEADER) {
-            return Err(Status::failed_precondition(
-                "that node runs an older version without sidecar support",
-            ));
-        }
         let marks = [(SLOTS_HEADER, STORED_SLOT_LABEL), (KOIOS_HEADER, REPLICA_LABEL)];
         let slot_label =
             marks.into_iter().find(|(key, _)| response.metadata().contains_key(*key)).map(|mark| mark.1);

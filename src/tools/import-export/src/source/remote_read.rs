@@ -80,9 +80,6 @@ impl RemoteRead {
         if build["data"]["application"] == "Koios" {
             let external = selection.keeps_external_labels.to_string();
             api.params = vec![("partial_response", "false".to_owned()), ("external_labels", external)];
-            if build["data"]["applicationVersion"] == "0.1.0" && !selection.keeps_external_labels {
-                reporter.note("warning: the source runs Koios 0.1.0, so series keep its external labels");
-            }
             return Ok(api);
         }
         let config = optional_json(server, "/status/config").await?;

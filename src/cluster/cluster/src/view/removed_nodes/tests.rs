@@ -77,9 +77,6 @@ fn a_dead_node_is_removed_by_one_node_when_all_others_are_there() {
     let mut alone = all.clone();
     alone[2].record.head.unreplicated = vec![TimeRange { from: 5, until: 6 }];
     assert_eq!(due(&view("a", &alone), &[], NOW, AFTER), [], "nobody else has what it held alone");
-    let mut older = all.clone();
-    older[1].record.copies = None;
-    assert_eq!(due(&view("a", &older), &[], NOW, AFTER), [], "an older version takes nothing over");
 }
 
 #[test]

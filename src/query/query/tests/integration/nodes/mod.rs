@@ -21,9 +21,8 @@ use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, RequestMemory, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_peer_calls::{Addressee, CallStreams, PeerCalls};
-use koios_peer_calls::{PeerClients, PeerService};
+use koios_peer_calls::{PeerClients, PeerService, QueryService, Replies};
 use koios_proto::peer as pb;
-use koios_proto::peer::peer_server::Peer;
 use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
 use koios_query::traits::{CpuPool, FoundSeries, HeadError, HeadReader};
@@ -34,7 +33,7 @@ use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::EndpointSet;
 use koios_store::{BlockPool, CatalogueView};
 use parking_lot::Mutex;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 /// The external label of the cluster.
 pub const OWN_LABEL: (&str, &str) = ("region", "north");
@@ -160,66 +159,30 @@ impl HeadReader for Head {
     }
 }
 
-/// A peer of an old version. It answers reports, and `Select` and `Labels` if it has a service for them.
-pub struct Old(pub Option<PeerService>);
+/// Refuses every pushdown. Passes selects and requests for labels on, if it has a service for them.
+pub struct NoPushdown(pub Option<Arc<QueryServer>>);
 
-impl Old {
-    fn service(&self) -> Result<&PeerService, Status> {
-        self.0.as_ref().ok_or_else(|| Status::unavailable("not here"))
+impl NoPushdown {
+    fn service(&self) -> Result<&dyn QueryService, Status> {
+        Ok(self.0.as_deref().ok_or_else(|| Status::unavailable("not here"))?)
     }
 }
 
-type Streamed<T> = Result<Response<T>, Status>;
-
-#[tonic::async_trait]
-impl Peer for Old {
-    type SelectStream = <PeerService as Peer>::SelectStream;
-    type EvaluateHeadsStream = <PeerService as Peer>::EvaluateHeadsStream;
-    type CallBatchesStream = <PeerService as Peer>::CallBatchesStream;
-
-    async fn select(&self, request: Request<pb::SelectRequest>) -> Streamed<Self::SelectStream> {
+#[async_trait]
+impl QueryService for NoPushdown {
+    async fn select(&self, request: Request<pb::SelectRequest>) -> Result<Replies<pb::SelectReply>, Status> {
         self.service()?.select(request).await
     }
 
     async fn evaluate_heads(
         &self,
         _: Request<tonic::Streaming<pb::HeadsRequest>>,
-    ) -> Result<Response<Self::EvaluateHeadsStream>, Status> {
+    ) -> Result<Replies<pb::HeadsReply>, Status> {
         Err(Status::unimplemented("EvaluateHeads"))
     }
 
-    async fn labels(&self, request: Request<pb::LabelsRequest>) -> Streamed<pb::LabelsReply> {
+    async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
         self.service()?.labels(request).await
-    }
-
-    async fn call(&self, _: Request<pb::CallRequest>) -> Result<Response<pb::CallReply>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn call_stream(
-        &self,
-        _: Request<tonic::Streaming<pb::CallRequest>>,
-    ) -> Result<Response<pb::CallReply>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn call_batches(
-        &self,
-        _: Request<tonic::Streaming<pb::CallBatch>>,
-    ) -> Streamed<Self::CallBatchesStream> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn report(&self, _: Request<pb::ReportRequest>) -> Streamed<pb::ReportReply> {
-        Ok(Response::new(pb::ReportReply { body: b"[]".to_vec() }))
-    }
-
-    async fn act(&self, _: Request<pb::ActRequest>) -> Streamed<pb::ActReply> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn write(&self, _: Request<pb::WriteRequest>) -> Streamed<pb::WriteReply> {
-        Err(Status::unimplemented(""))
     }
 }
 
@@ -293,20 +256,20 @@ impl Cluster {
         Self::start_with(hours, series, limits, heads, &[]).await
     }
 
-    /// As `start`; the nodes in `old` know only the calls of before.
+    /// As `start`; the nodes in `refusing` refuse every pushdown.
     pub async fn start_with(
         hours: i64,
         series: usize,
         limits: FragmentLimits,
         heads: Vec<Head>,
-        old: &[&str],
+        refusing: &[&str],
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("bucket");
         std::fs::create_dir_all(&root).unwrap();
         let mut blocks = Vec::new();
         (0..hours).for_each(|h| blocks.extend([0, 1].map(|slot| write_block(&root, h, slot, series))));
-        Self { blocks, ..Self::over(dir, limits, heads, old).await }
+        Self { blocks, ..Self::over(dir, limits, heads, refusing).await }
     }
 
     /// Nodes over the blocks in `dir`. The bucket of each is the folder with its name, or else the shared `bucket`.
@@ -314,7 +277,7 @@ impl Cluster {
         dir: tempfile::TempDir,
         limits: FragmentLimits,
         mut heads: Vec<Head>,
-        old: &[&str],
+        refusing: &[&str],
     ) -> Self {
         let (ring, clock) = (Arc::new(KeyRing::new("test", &[])), SystemClock::shared());
         let mut nodes = Vec::new();
@@ -347,8 +310,9 @@ impl Cluster {
             let (addressee, calls) =
                 (Addressee { node: name.to_owned(), generation: 1 }, PeerCalls::default());
             let caught_up = tokio::sync::watch::channel(true).1;
+            let queries = QueryServer::new(addressee.clone(), local_querier.clone(), caught_up, &calls);
             let service = PeerService {
-                queries: QueryServer::new(addressee.clone(), local_querier.clone(), caught_up, &calls),
+                queries: if refusing.contains(&name) { Arc::new(NoPushdown(Some(queries))) } else { queries },
                 addressee,
                 ring: ring.clone(),
                 clock: clock.clone(),
@@ -359,13 +323,8 @@ impl Cluster {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap();
             let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-            let mut server = tonic::transport::Server::builder();
-            if old.contains(&name) {
-                let service = koios_proto::peer::peer_server::PeerServer::new(Old(Some(service)));
-                tokio::spawn(server.add_service(service).serve_with_incoming(incoming));
-            } else {
-                tokio::spawn(server.add_service(service.into_server()).serve_with_incoming(incoming));
-            }
+            let server = tonic::transport::Server::builder().add_service(service.into_server());
+            tokio::spawn(server.serve_with_incoming(incoming));
             nodes.push(TestNode { name, addr, bucket: folder, pool, head, free_bytes, local_querier });
         }
         let (blocks, unreplicated) = (Vec::new(), Vec::new());

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use futures::future::{join, join_all};
 use koios_cluster::Member;
-use koios_peer_calls::api_calls::{SelectedTargets, TargetSelection, Targets};
-use koios_peer_calls::{Binary, CallError};
+use koios_peer_calls::Binary;
+use koios_peer_calls::api_calls::{SelectedTargets, TargetSelection};
 use koios_proto::thanos::TargetsRequest;
 use koios_query::coordinator::endpoint_resources::put_external_labels;
 use koios_store::storeapi::WithWarnings;
@@ -69,10 +69,7 @@ impl ClusterApiResources {
 
     async fn targets_of_peer(&self, peer: &Member, wanted: &TargetSelection) -> Result<TargetReport, String> {
         let peers = &self.querier.coordinator().peers;
-        let response = match peers.call::<SelectedTargets>(peer, wanted, REPORT_TIMEOUT).await {
-            Err(CallError::Unknown(_)) => peers.call::<Targets>(peer, &(), REPORT_TIMEOUT).await,
-            response => response,
-        };
+        let response = peers.call::<SelectedTargets>(peer, wanted, REPORT_TIMEOUT).await;
         self.read_targets(&peer.name, response.map_err(|e| e.to_string())?).await
     }
 

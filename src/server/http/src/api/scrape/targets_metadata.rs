@@ -64,13 +64,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 }
 
 fn read_report(Binary(body): Binary) -> serde_json::Result<TargetFamilies> {
-    if !body.starts_with(b"[") {
-        return serde_json::from_slice(&body);
-    }
-    let entries = serde_json::from_slice::<Vec<FamilyMetadata>>(&body)?.into_iter().enumerate();
-    let (targets, sets) =
-        entries.map(|(at, mut entry)| ((entry.target.take().unwrap_or_default(), at), vec![entry])).unzip();
-    Ok(TargetFamilies { sets, targets })
+    serde_json::from_slice(&body)
 }
 
 /// The entries of all reports, each once.
@@ -101,13 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_are_merged_with_the_list_of_an_older_node() {
+    fn each_family_of_a_target_is_listed_once() {
         let family = |help: &str| json!({"type": "gauge", "help": help, "unit": "", "metric": "m"});
         let entry = |job: &str, help: &str| json!({"type": "gauge", "help": help, "unit": "", "target": {"job": job}, "metric": "m"});
         let sets = json!({"sets": [[family("x")]], "targets": [[{"job": "a"}, 0], [{"job": "b"}, 0]]});
-        let list = json!([entry("b", "x"), entry("a", "y"), entry("c", "x")]);
+        let other = json!({"sets": [[family("x")], [family("y")]], "targets": [[{"job": "b"}, 0], [{"job": "a"}, 1], [{"job": "c"}, 0]]});
         let reports =
-            [&sets, &list, &sets].map(|report| read_report(Binary(report.to_string().into())).unwrap());
+            [&sets, &other, &sets].map(|report| read_report(Binary(report.to_string().into())).unwrap());
         let all = json!([entry("a", "x"), entry("b", "x"), entry("a", "y"), entry("c", "x")]);
         assert_eq!(serde_json::to_string(&merge(&reports)).unwrap(), all.to_string());
     }

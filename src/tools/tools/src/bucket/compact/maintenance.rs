@@ -194,7 +194,6 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResul
     let block_pool = BlockPool::new(bucket.clone(), cache.clone(), Labels::empty());
     let done = if args.maintenance.no_dry_run {
         let leases = lease_manager("rewrite", &bucket, &clock);
-        // The versions of the nodes are not known here.
         delete_series::delete_series(&leases, &block_pool, &cache.join("deleting"), &deletion).await
     } else {
         count_matching_series(&bucket, &block_pool, &deletion).await
