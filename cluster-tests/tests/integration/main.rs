@@ -129,6 +129,7 @@ mod tidy_logs;
 mod tidy_structure;
 mod tidy_tests;
 mod tls_clients;
+mod too_old_nodes;
 mod traces;
 mod transfer;
 mod troubles;

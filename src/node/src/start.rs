@@ -19,6 +19,7 @@ use koios_actors::store::endpoints;
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
+use koios_cluster::join::peer_versions::wait_for_too_old_cluster;
 use koios_cluster::{NodeState, Protections};
 use koios_documents::{Documents, NodeEnvironment};
 use koios_http::resource_source::ClusterResourceSource;
@@ -439,6 +440,7 @@ impl RunningNode {
         let duplicate = wait_for_duplicate(&self.gossiping.gossip);
         tokio::select! {
             why = duplicate => Err(why),
+            why = wait_for_too_old_cluster(&self.gossiping.gossip) => Err(format!("cannot join: {why}")),
             joined = self.components.runtime.net.spawn(joining.run()) => {
                 let joined = joined.map_err(|e| e.to_string())??;
                 // After the deletions that the node has missed, which are not meant for these blocks.

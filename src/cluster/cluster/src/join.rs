@@ -17,6 +17,7 @@ mod local_membership;
 pub mod own_addresses;
 pub mod peer_book;
 mod peer_checks;
+pub mod peer_versions;
 pub mod received_calls;
 mod seed_calls;
 mod url_seed;

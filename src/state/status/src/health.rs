@@ -126,7 +126,7 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
     let present = view.members.values().filter(|m| !m.has_left()).count();
     let ready = view.members.values().filter(|m| m.is_ready()).count();
     let (waits, other_notices): (Vec<&Notice>, Vec<&Notice>) =
-        view.notices.iter().partition(|n| n.is_waiting);
+        view.notices.iter().chain(&view.too_old).partition(|n| n.is_waiting);
     let mut issues: Vec<HealthIssue> = waits.into_iter().map(notice_issue).collect();
     if ready == 0 && issues.is_empty() {
         issues.push(HealthIssue {

@@ -110,6 +110,8 @@ pub struct ClusterView {
     pub known: Arc<KnownTargets>,
     /// Notices about this node's own place in the cluster.
     pub notices: Vec<Notice>,
+    /// Names the living nodes that are left out for their version (`peer_versions`).
+    pub too_old: Option<Notice>,
     /// When this node last heard other unreplicated ranges of each member, wall-clock milliseconds.
     pub declared_ms: BTreeMap<String, i64>,
     /// Whether this node confirms writes. It changes between views.

@@ -11,7 +11,9 @@ use super::{BOOK_ROUNDS, BookRequest, GossipChannels, GossipTask};
 use crate::gossip::engine::{IdentityState, empty_replaced, listen};
 use crate::gossip::heartbeats::DuplicateNode;
 use crate::gossip::peer_record::PeerRecord;
+use crate::join::peer_versions::{self, is_too_old};
 use crate::view::cluster_view::{ClusterView, Liveness, Member};
+use crate::view::notice::Notice;
 
 /// Maximum number of nodes that are known through records sent over TCP, and how long one may be silent.
 const PEER_RECORDS_MAX: usize = 1_000;
@@ -104,6 +106,8 @@ impl GossipTask {
         self.heard = heard;
         let mut members: BTreeMap<String, Arc<Member>> =
             members.into_iter().map(|(name, (_, m))| (name, m)).collect();
+        let too_old = members.extract_if(.., |_, m| m.is_alive() && is_too_old(&m.record));
+        let too_old = Vec::from_iter(too_old.map(|(_, m)| m));
         let myself = Member {
             name: me.clone(),
             generation: self.options.generation,
@@ -116,15 +120,22 @@ impl GossipTask {
             self.book.record_alive(m, &myself, now);
         }
         self.book.complete(&mut members, myself);
-        self.send_view(me, members);
+        // The record of a peer comes some intervals before the peer counts as alive.
+        let heard =
+            self.heard.iter().filter(|(id, _)| *id.node_id != *me).filter_map(|(_, h)| h.record.as_ref());
+        let peers = members.values().filter(|m| m.name != me).map(|m| &m.record).chain(heard);
+        let too_old = peer_versions::notice(&too_old, &members[&me].record, peers);
+        koios_telemetry::log_states!(too_old.iter().map(|notice| (&*notice.cause, &*notice.advice)));
+        self.send_view(me, members, too_old);
     }
 
     /// Publishes a view with these members, unless it equals the current one.
-    fn send_view(&self, me: String, members: BTreeMap<String, Arc<Member>>) {
+    fn send_view(&self, me: String, members: BTreeMap<String, Arc<Member>>, too_old: Option<Notice>) {
         let known = self.channels.known_rx.borrow().clone();
         let notices = self.channels.notices_rx.borrow().clone();
         self.channels.view_tx.send_if_modified(|current| {
-            let is_same = current.members == members && current.notices == notices;
+            let is_same =
+                current.members == members && current.notices == notices && current.too_old == too_old;
             if is_same && Arc::ptr_eq(&current.known, &known) {
                 return false;
             }
@@ -145,6 +156,7 @@ impl GossipTask {
                 members,
                 known,
                 notices,
+                too_old,
                 side: self.health.side.clone(),
                 ..ClusterView::default()
             });
