@@ -128,6 +128,7 @@ mod tidy_files;
 mod tidy_logs;
 mod tidy_structure;
 mod tidy_tests;
+mod tidy_versions;
 mod tls_clients;
 mod too_old_nodes;
 mod traces;

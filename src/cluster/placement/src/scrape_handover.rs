@@ -6,7 +6,7 @@
 //! its first stored scrape it notifies the old owner from when on the slot is covered. The old owner stays a holder
 //! until then, and asks the new one from time to time in case a message was lost.
 //! The old owner stops by itself, after two intervals and ten seconds, only where no
-//! notification would come: the slot no longer exists, or the new owner runs a version that notifies only once. When an
+//! notification would come: the slot no longer exists, or the new owner publishes no digest of its targets. When an
 //! owner dies, the owner of the slot in the next view starts scraping.
 //!
 //! A target that left this node's service discovery while other nodes know it has moved to them, because a new

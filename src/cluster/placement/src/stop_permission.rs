@@ -80,8 +80,7 @@ pub fn stage(view: &ClusterView, node: &str, generation: u64) -> DepartureStage 
     }
 }
 
-/// A node other than `asker` that is leaving now, no matter who voted for it. This node may have forgotten its vote,
-/// and versions without votes leave without asking.
+/// A node other than `asker` that is leaving now, no matter who voted for it. This node may have forgotten its vote.
 pub fn leaving_node<'a>(view: &'a ClusterView, asker: &str) -> Option<&'a str> {
     let leaves = |m: &&std::sync::Arc<Member>| {
         m.name != asker

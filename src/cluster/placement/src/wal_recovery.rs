@@ -86,7 +86,7 @@ pub struct RecoveryDecision {
     pub by: String,
     /// Generation of that node.
     pub generation: u64,
-    /// The cluster of the node that writes the WAL. Only in `resumed`, and not from earlier versions.
+    /// The cluster of the node that writes the WAL. Only in `resumed`, and even there it may be missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterId>,
 }

@@ -34,7 +34,7 @@ pub enum AzureMethod {
     Sdk,
 }
 
-/// `azuread`. What is missing in it is reported at the login, because earlier versions load such a file.
+/// `azuread`. What is missing in it is reported at the login, because a node starts with such a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AzureAd {
     /// Decides the login server and the scope.

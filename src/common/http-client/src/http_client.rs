@@ -470,7 +470,7 @@ impl RedirectRules {
     }
 }
 
-/// Converts the TLS version. Versions before 1.2 are not supported and mean 1.2.
+/// Converts the TLS version. 1.0 and 1.1 are not supported and mean 1.2.
 fn tls_version(version: MinTlsVersion) -> tls::Version {
     if version == MinTlsVersion::Tls13 { tls::Version::TLS_1_3 } else { tls::Version::TLS_1_2 }
 }

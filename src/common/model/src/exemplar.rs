@@ -29,7 +29,7 @@ impl PartialEq for Exemplar {
 }
 
 impl Exemplar {
-    /// The order in which the storage keeps the exemplars of one series. Nodes before 0.3.0 take no other.
+    /// The order in which the storage keeps the exemplars of one series.
     pub fn order(&self, other: &Self) -> Ordering {
         let by_labels = || self.labels.hash64().cmp(&other.labels.hash64());
         self.t.cmp(&other.t).then(self.v.total_cmp(&other.v)).then_with(by_labels)

@@ -5,7 +5,7 @@ use crate::tenant_use::{TenantId, tenant_id};
 /// What a request is part of. The numbers are those of the peer protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// Its sender does not say, as nodes before 0.3.0.
+    /// Its sender does not say.
     #[default]
     Unknown = 0,
     /// A query that is not heavy, or a list of label names or values.

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn components_are_those_of_released_versions() {
+    fn components_keep_their_names() {
         for (target, name) in [
             ("koios_targets::failure_log", "scrape"),
             ("koios_actors::ingest::shard", "ingest"),

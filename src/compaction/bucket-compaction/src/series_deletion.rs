@@ -45,8 +45,8 @@ pub struct SeriesDeletion {
     sets: Vec<Vec<(String, String, String)>>,
     /// External labels of the cluster, which are not stored in the series.
     own: Vec<(String, String)>,
-    /// Identity of the cluster, which says whose own data a block has (`OwnBlocks`). Missing in records of older
-    /// versions and of tools.
+    /// Identity of the cluster, which says whose own data a block has (`OwnBlocks`). Stored records and those
+    /// of tools may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster: Option<String>,
     /// First and last deleted timestamp, milliseconds.

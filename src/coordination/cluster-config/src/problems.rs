@@ -104,7 +104,7 @@ impl ConfigLoaderSetup {
         reports.publish(Some(&ConfiguredQueues(queues.iter().map(digest).collect())));
         let mut peers = view.peers().filter(|peer| peer.is_ready()).peekable();
         let has_peers = peers.peek().is_some();
-        // Nodes of earlier versions do not tell.
+        // A peer whose report has not come may have it.
         let has = |peer: &Member, url| {
             reports.get::<ConfiguredQueues>(peer).is_none_or(|all| all.0.contains(&digest(url)))
         };

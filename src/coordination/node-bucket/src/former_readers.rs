@@ -136,7 +136,7 @@ pub fn copier_rank(
             return None;
         }
         let stores = if own_bucket {
-            // Earlier versions have no report.
+            // A peer whose report has not come may know it.
             let knows = |m: &Arc<Member>| {
                 reports
                     .get::<FormerBucketsReport>(m)

@@ -159,7 +159,7 @@ impl NodeBucket {
         &self.choice.former
     }
 
-    /// Whether this node used the bucket with a version that knew no installations.
+    /// Whether this node used the bucket before that had records of installations.
     pub fn was_used_without_installations(&self) -> bool {
         !self.configured.has_installations
     }

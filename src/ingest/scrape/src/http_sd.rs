@@ -30,7 +30,7 @@ const URL: &str = "__meta_url";
 /// Hash that identifies a source on every node. It covers the URL, the refresh interval and the settings that are not
 /// secret.
 pub fn source_key(config: &HttpSd) -> u64 {
-    // The key names the saved list and is sent to peers, so it must be that of versions without the field `jwt`.
+    // The key names the saved list and is sent to peers, so an empty field `jwt` must not change it.
     xxh3_64(format!("{config:?}").replace(", jwt: None", "").as_bytes())
 }
 

@@ -108,7 +108,7 @@ fn message(content_type: &str, accepted: &[WriteProtocol]) -> Result<WriteProtoc
     };
     let mut parts = content_type.split(';').map(str::trim);
     let media = parts.next().unwrap_or_default();
-    // Old version 1 senders send no content type.
+    // Some senders of version 1 send no content type.
     if !media.is_empty() && !media.eq_ignore_ascii_case(MEDIA) {
         return Err(unsupported("not this media type"));
     }

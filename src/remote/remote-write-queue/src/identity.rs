@@ -54,11 +54,6 @@ impl QueueIdentity {
         entries.iter().enumerate().map(identity).collect()
     }
 
-    /// A queue as version 0.2.0 names it.
-    pub fn at_position(position: u64) -> Self {
-        Self { position, ..Self::default() }
-    }
-
     /// This identity, followed by the others of its configuration that it could be taken for.
     pub fn with_siblings(self, all: &[Self]) -> Vec<Self> {
         [self]

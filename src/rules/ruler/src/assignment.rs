@@ -2,7 +2,7 @@
 //!
 //! Progress comes with the reports of the peers. A peer is called when its list of groups has changed,
 //! for some seconds after this node's have, and always if it has no report. A node that has no rules and takes none through
-//! the API calls no peer. Nodes of versions without rules do not respond, and so own nothing.
+//! the API calls no peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! Nodes tell each other which groups they know and how far they have evaluated theirs. A group belongs to the first
 //! node in rendezvous order among those that have its newest version.
 //!
-//! Groups of two nodes are the same if their keys are. Otherwise their short keys count: for a node of an earlier
-//! version, which has no others, and for equal rules that two nodes keep in different directories.
+//! Groups of two nodes are the same if their keys are. Otherwise their short keys count, for
+//! equal rules that two nodes keep in different directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -22,7 +22,7 @@ pub struct SecurityArgs {
     /// PEM file with the CA of client certificates. If set, every client needs a certificate.
     #[arg(long = "grpc-server-tls-client-ca", value_name = "FILE", requires = "grpc_tls_cert")]
     grpc_tls_client_ca: Option<PathBuf>,
-    /// Lowest TLS version of the gRPC server. Versions before 1.2 are never offered.
+    /// Lowest TLS version of the gRPC server. 1.0 and 1.1 are never offered.
     #[arg(long = "grpc-server-tls-min-version", default_value = "1.2", value_name = "VERSION", value_parser = ["1.0", "1.1", "1.2", "1.3"])]
     grpc_tls_min_version: String,
     /// Cipher suites of the gRPC server for TLS 1.2, by their names in Go. Repeatable.

@@ -117,7 +117,7 @@ impl WalBlocks {
         let (own, mut extras) = (self.storage.own_blocks(), part.extras(&self.external));
         let thanos = extras.thanos.get_or_insert_default();
         own.name_slot(thanos, id, self.storage.view().blocks());
-        // An archive with other labels may be that of another installation, from an earlier version.
+        // An archive with other labels may be that of another installation that had no folder of its own.
         if let Some(cluster) = own.cluster().filter(|id| !id.is_empty() && self.external == own.labels()) {
             thanos.set_cluster(&cluster);
         }

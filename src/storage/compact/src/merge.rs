@@ -422,7 +422,7 @@ fn lineage(
     if let Some(thanos) = &mut thanos {
         thanos.inherit_slots(metas);
     }
-    // Older versions do not name the cluster.
+    // A block need not name its cluster.
     let clusters: BTreeSet<&str> = metas.iter().filter_map(|m| m.cluster()).collect();
     if let (Some(thanos), Some(only), 1) = (&mut thanos, clusters.first(), clusters.len()) {
         thanos.set_cluster(only);

@@ -89,8 +89,7 @@ impl Bucket {
         Ok(bucket)
     }
 
-    /// Writes the cluster name of the first installation, unless the bucket has one. Versions up to 0.2.0 refuse a bucket
-    /// with another name.
+    /// Writes the cluster name of the first installation, unless the bucket has one.
     ///
     /// # Errors
     /// `OtherCluster`, or errors of the store.

@@ -1,7 +1,7 @@
 //! Where an installation keeps its own objects in a bucket that it shares with others.
 //!
 //! Callers name `_koios/wal/...` whatever their installation is, and this module alone decides where that lies. The
-//! first installation has these very paths, as all had up to version 0.2.0. Each further one has them below
+//! first installation has these very paths. Each further one has them below
 //! `_koios/installations/<id>/`. Listings show an installation its own objects under the names that callers use, and
 //! not those of others. Blocks, their decision keys and leases are common to all.
 

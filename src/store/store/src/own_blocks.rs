@@ -216,7 +216,7 @@ mod tests {
         };
         let c1 = own("c1");
         assert_eq!(visible(&c1, "koios", earlier, "c1"), "{}");
-        assert_eq!(visible(&c1, "koios", earlier, ""), "{}", "an older version wrote it");
+        assert_eq!(visible(&c1, "koios", earlier, ""), "{}", "it names no cluster");
         assert_eq!(visible(&own(""), "koios", earlier, "c2"), "{}", "the bucket of one node");
         let shown = r#"{cluster="old", region="r"}"#;
         assert_eq!(visible(&c1, "koios", earlier, "c2"), shown, "another cluster in the same bucket");

@@ -33,7 +33,7 @@ impl ImportedBlocks {
         record
     }
 
-    /// Reads the record. Versions without one imported the blocks that are older than their marker file.
+    /// Reads the record. Without one, the blocks that are older than the marker file count as imported.
     ///
     /// # Errors
     /// What cannot be read.
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_that_an_older_version_imported_are_not_imported_again() {
+    fn blocks_before_the_marker_are_not_imported_again() {
         let dir = tempfile::tempdir().unwrap();
         let [old, new] = [1, 1 << 47].map(|ms| BlockId::from_parts(ms, 0));
         for id in [old, new] {

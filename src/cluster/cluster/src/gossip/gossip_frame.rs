@@ -7,7 +7,7 @@
 //! "KGS1" | key id 4 | unix minute 4 | nonce 12 | sealed( cluster 4 | message id 4 | part 2 | parts 2 | payload ) | tag 16
 //! ```
 //!
-//! `cluster` identifies the cluster among those with the same name (`cluster_id`); versions without cluster identities
+//! `cluster` identifies the cluster among those with the same name (`cluster_id`); nodes with static peers only
 //! send 0. The first 12 bytes and the cluster's name are authenticated too. A frame is dropped when its minute is more
 //! than two away, and when it was received before (`nonce_cache`). Pure: no socket, no clock.
 //!
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(heard(&rings[0], &rings[1]), Some(Err(FrameRejected::OtherCluster)));
         assert_eq!(heard(&rings[0], &rings[2]), Some(Err(FrameRejected::OtherCluster)), "it has none yet");
         assert_eq!(heard(&rings[2], &rings[0]), None);
-        assert_eq!(heard(&rings[3], &rings[0]), Some(Ok(())), "older versions say nothing");
+        assert_eq!(heard(&rings[3], &rings[0]), Some(Ok(())), "a node with static peers has no identity");
         assert_eq!(heard(&rings[1], &rings[3]), Some(Ok(())));
     }
 

@@ -262,7 +262,7 @@ impl KeyRing {
         }
     }
 
-    /// Whether a frame with this tag belongs to the same cluster. Frames of versions without cluster identities are
+    /// Whether a frame with this tag belongs to the same cluster. Frames of nodes without a cluster identity are
     /// always accepted.
     pub(crate) fn accepts(&self, tag: u32) -> bool {
         self.tag().is_some_and(|own| own == 0 || tag == 0 || own == tag)

@@ -2,7 +2,7 @@
 
 use crate::Protections;
 
-/// All is false for versions that do not publish it.
+/// The previous release publishes nothing, so all is false for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Protection {
     /// Its HTTP port uses TLS.

@@ -9,7 +9,7 @@ use super::identity::{read_trimmed, write_state};
 
 const FILE: &str = "position";
 
-/// The last time that the process `generation` has noted. A version without this file leaves that of an earlier process.
+/// The last time that the process `generation` has noted. The file may be that of an earlier process.
 pub(super) fn read(dir: &Path, generation: u64) -> Option<i64> {
     let text = read_trimmed(&dir.join(FILE)).ok()??;
     text.strip_prefix(&format!("{generation} "))?.parse().ok()

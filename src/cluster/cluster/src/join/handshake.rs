@@ -54,7 +54,7 @@ impl Caller {
     }
 }
 
-/// What the caller sends. Older versions leave out newer fields.
+/// What the caller sends.
 #[derive(Serialize, Deserialize)]
 struct HandshakeRequest {
     koios: u32,
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_fit_into_what_older_versions_read() {
+    fn lines_fit_into_what_peers_read() {
         let (long, wide) =
             ("n".repeat(63), "[fd77:1111:2222:3333:4444:5555:6666:7777]:65535".parse().unwrap());
         let keys = KeyRing::new(&long, &["0123456789abcdef".into()]);

@@ -110,8 +110,8 @@ impl SeedCaller {
     }
 }
 
-/// The node that a response describes. A node that reports no cluster has an older version without cluster
-/// IDs.
+/// The node that a response describes. One with static peers only has no cluster ID, so the name of the
+/// cluster decides it.
 pub fn seed_node(response: &HandshakeResponse, callers: &Callers, ring: &KeyRing) -> SeedNode {
     let membership = match response.membership {
         Membership::Unsaid if ring.membership().cluster().is_none() => {

@@ -1,7 +1,7 @@
 //! Which targets each node knows, as part of a view.
 //!
 //! Nodes gossip one digest of all their targets (`gossip_keys`), never the list. `learner` fetches the list behind a
-//! digest. Only a node that knows a target can own it (`scrape_handover::candidates`). A node of a version without the
+//! digest. Only a node that knows a target can own it (`scrape_handover::candidates`). A node without a
 //! digest counts as knowing every target. Bound: `TARGETS_MAX` targets per node; a node with more publishes no digest.
 //! Pure.
 
@@ -157,7 +157,7 @@ impl KnownTargets {
         Self { nodes: nodes.into_iter().map(node).collect(), ..Self::default() }
     }
 
-    /// Whether a node may own a target. True if nothing is known of the node: then it runs an older version.
+    /// Whether a node may own a target. True if the node publishes no digest.
     pub fn may_own(&self, node: &str, key: u64) -> bool {
         self.nodes.get(node).is_none_or(|n| n.keys.contains(key))
     }

@@ -60,7 +60,11 @@ mod tests {
             (vec![store("dead"), store("a")], None, "one of two"),
             (vec![store("dead"), store("silent")], Some(5), "both"),
             (vec![store("dead"), node("a", "all", "C", Some(5))], Some(5), "another bucket is no copy"),
-            (vec![store("dead"), node("a", "store", "B", None)], None, "an earlier version answers"),
+            (
+                vec![store("dead"), node("a", "store", "B", None)],
+                None,
+                "a node that publishes no times answers",
+            ),
             (vec![node("a", "store", "B", Some(i64::MIN))], Some(i64::MIN), "it is not read yet"),
             (vec![node("a", "store", "", Some(i64::MIN)), store("b")], None, "one has never reached it"),
             (vec![node("dead", "store", "own", Some(5))], None, "this node reads it"),

@@ -101,7 +101,7 @@ fn a_lost_message_is_repeated_for_as_long_as_it_takes() {
 }
 
 #[test]
-fn an_owner_of_an_older_version_is_not_waited_for_for_ever() {
+fn an_owner_without_a_digest_is_not_waited_for_for_ever() {
     let (key, slot) = (moving(), ReplicaSlot(0));
     let mut a = ScrapeHandover::default();
     let older = |ready: &[&str]| {

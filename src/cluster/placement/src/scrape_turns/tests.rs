@@ -41,7 +41,7 @@ struct World {
     cuts: Vec<(usize, usize, Range<i64>)>,
     /// Whether connections to the target that are cut hang, instead of being refused.
     hangs: bool,
-    old_version: Option<usize>,
+    lacks_call: Option<usize>,
     is_connected: [bool; 3],
     /// By scheduled time: the nodes whose requests the target has got, and what each node has stored.
     requests: BTreeMap<i64, Vec<usize>>,
@@ -93,7 +93,7 @@ impl World {
         match event {
             Event::Poll => {}
             Event::View(order) if order[2] == node && self.nodes[node].position().is_none() => {}
-            Event::View(_) if self.old_version == Some(node) => {}
+            Event::View(_) if self.lacks_call == Some(node) => {}
             Event::View(order) => {
                 let voters = order.map(|node| node.to_string()).to_vec();
                 let substitutes = Vec::from_iter(voters[2..].iter().filter(|other| **other != name).cloned());
@@ -119,7 +119,7 @@ impl World {
                 self.nodes[node].note_unreached(due, unreached);
                 self.after(wait, node, due, Event::Inquired(best));
             }
-            Event::Offer(to, ..) if self.old_version == Some(to) => {
+            Event::Offer(to, ..) if self.lacks_call == Some(to) => {
                 self.after(latency, node, due, Event::Offered(OfferReply::OldVersion));
             }
             Event::Offer(to, slot, scrape) => {
@@ -258,9 +258,9 @@ proptest! {
 }
 
 #[test]
-fn slot_0_is_left_to_an_owner_of_an_old_version() {
+fn slot_0_is_left_to_an_owner_that_lacks_the_call() {
     for (old, stored) in [(0, (1, 2)), (1, (0, 0))] {
-        let world = World { old_version: Some(old), ..World::new([0, 1, 2], vec![7]) }.run();
+        let world = World { lacks_call: Some(old), ..World::new([0, 1, 2], vec![7]) }.run();
         for due in dues() {
             assert_eq!(Vec::from_iter(world.stored[&due].iter().map(|s| (s.0, s.1))), [stored]);
         }

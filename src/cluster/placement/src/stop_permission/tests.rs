@@ -259,7 +259,7 @@ fn who_has_left_or_is_back_needs_no_vote() {
 }
 
 #[test]
-fn an_older_version_has_no_vote() {
+fn a_node_that_cannot_vote_does_not_count() {
     let mut round = VoteRound::new("a", 3);
     round.count("a");
     assert_eq!(round.outcome(), VoteOutcome::Unknown);

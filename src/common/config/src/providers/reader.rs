@@ -1,7 +1,7 @@
 //! Reads the entries of all mechanisms in a job.
 //!
-//! Released versions start with mistakes in these entries. So such an entry is left out and the file is read; a reload
-//! refuses it (`Config::discovery_mistakes`). For the same reason secrets are masked by their key, as in those versions: nodes compare masked texts.
+//! A node starts with mistakes in these entries. So such an entry is left out and the file is read; a reload
+//! refuses it (`Config::discovery_mistakes`). Secrets are masked by their key, which must not change: nodes compare masked texts.
 
 use super::mechanisms::{Client, Kind, MECHANISMS, Mechanism};
 use super::{ProviderConfig, Setting};

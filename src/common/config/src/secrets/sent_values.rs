@@ -1,7 +1,7 @@
 //! Masks what a node sends as a URL parameter or a header, wherever it is shown.
 //!
 //! Services call their keys `token`, `sig`, `code` or `p`, so every value counts as one unless it is known not to be.
-//! This is only for display. Digests, `has_secret` and the keys of targets have these values, as on released nodes.
+//! This is only for display. Digests, `has_secret` and the keys of targets have these values, because all nodes must compute the same.
 
 use koios_model::Labels;
 

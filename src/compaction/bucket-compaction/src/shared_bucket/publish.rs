@@ -10,8 +10,8 @@ use koios_store::block_import::publish::{list_block_objects, write_meta};
 use super::leases::LeaseManager;
 use super::released_deletions;
 
-/// Finishes the publishing of a committed block whose process may have stopped: applies the deletions that a released
-/// version has left due, and writes `meta.json`. `dir` is a temporary directory for the index. Returns `false` when the
+/// Finishes the publishing of a committed block whose process may have stopped: applies the deletions that are
+/// recorded as due, and writes `meta.json`. `dir` is a temporary directory for the index. Returns `false` when the
 /// block is incomplete, corrupted, or marked for deletion.
 ///
 /// # Errors

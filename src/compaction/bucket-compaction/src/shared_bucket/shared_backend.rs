@@ -72,7 +72,7 @@ impl GroupWorker<SharedBackend> {
         on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
     ) -> Result<(), WorkStopped> {
         for id in list_due(&self.backend.context.bucket).await? {
-            // The process of version 0.2.0 that published the block stopped too early, or is about to finish it.
+            // The process that published the block stopped too early.
             let Some(seen) = self.blocks.get(&id).filter(|s| s.deletion_ms.is_none()) else { continue };
             let (meta, dir) = (seen.meta.clone(), self.backend.merger.block_dir(id));
             if !complete_publish(self.backend.guard.leases(), &dir, &meta).await? {

@@ -15,9 +15,9 @@ use koios_objstore::{BucketAccess, ObjstoreError};
 use koios_store::installations::{ClusterRecord, Succession};
 use koios_store::{BucketIssue, BucketNotice};
 
-use super::earlier_versions::{self, ARCHIVE_SILENCE};
 use super::own_record::{InstallationSetup, within};
 use super::records::Records;
+use super::unrecorded_clusters::{self, ARCHIVE_SILENCE};
 
 /// A cluster is gone when it has missed this many renewals of its record.
 const SILENT_RENEWALS: u32 = 2;
@@ -159,12 +159,12 @@ impl InstallationSetup {
         if self.was_here_before {
             return Ok(true);
         }
-        let read = || within(timeout, earlier_versions::archiving_clusters(&self.storage));
+        let read = || within(timeout, unrecorded_clusters::archiving_clusters(&self.storage));
         let archiving = read().await?;
         let has_labels = if archiving.iter().any(|other| other.cluster == own.cluster) {
             return Ok(true);
         } else if archiving.is_empty() {
-            within(timeout, earlier_versions::blocks_have_labels(&self.storage, own)).await?
+            within(timeout, unrecorded_clusters::blocks_have_labels(&self.storage, own)).await?
         } else {
             Some(archiving.iter().any(|other| other.labels == own.labels))
         };
@@ -204,7 +204,7 @@ impl InstallationSetup {
         silence: Duration,
         read: impl Fn() -> F,
     ) -> Result<Vec<&'a ClusterRecord>, ClaimError> {
-        // Two clusters that an earlier version let share the bucket go on, and `/cluster` reports them.
+        // Two clusters that shared the bucket before they had records go on, and `/cluster` reports them.
         if self.is_guest || self.was_here_before && own.former_labels.is_empty() {
             return Ok(Vec::new());
         }

@@ -6,9 +6,9 @@
 //! writes. A node that stores no samples is a guest: it is never refused, and starts no record.
 
 pub mod claim;
-mod earlier_versions;
 pub mod own_record;
 mod records;
+mod unrecorded_clusters;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -39,7 +39,7 @@ pub struct InstallationSetup {
     pub replaces_thanos: bool,
     /// Whether it is `koios compact`, which works with the records of the first installation.
     pub compacts_all_blocks: bool,
-    /// Whether it used this bucket with a version that knew no installations.
+    /// Whether it used this bucket before that had records of installations.
     pub was_here_before: bool,
 }
 

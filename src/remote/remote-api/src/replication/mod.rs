@@ -17,9 +17,9 @@ pub use peer_numbers::{PeerNumbers, PeerProcess};
 pub use receiving::{NumberedOutcome, ReceivedCopy};
 pub use sending::{CopySource, SentCopy};
 
-/// Starts a batch with labels whose sender wants numbers. It is protobuf field 15, which older nodes skip.
+/// Starts a batch with labels whose sender wants numbers. It is protobuf field 15.
 const WANTS_NUMBERS: [u8; 2] = [0x78, 1];
-/// Starts a message with numbers. Protobuf has no field 0, so older nodes would refuse it.
+/// Starts a message with numbers. Protobuf has no field 0, so no batch begins like this.
 const HAS_NUMBERS: u8 = 1;
 /// Starts a reply with numbers. A plain outcome starts with a varint of at most 32 bits.
 const GIVES_NUMBERS: [u8; 5] = [0xff; 5];

@@ -1,8 +1,8 @@
 //! What a router and a node exchange in `thanos.WriteableStore/RemoteWrite`: the request of a sender and the response to
 //! it, unchanged.
 //!
-//! The fields have numbers that Thanos does not use. Thanos skips them and gives an empty response, and earlier versions of
-//! Koios refuse them. A router takes neither for a success.
+//! The fields have numbers that Thanos does not use. Thanos skips them and gives an empty response, which a router does
+//! not take for a success.
 
 use koios_otlp::HttpReply;
 use koios_remote_api::WriteResponse;

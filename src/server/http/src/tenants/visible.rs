@@ -1,4 +1,4 @@
-//! What tenants see of the reports of nodes. These are filtered where the request arrives, because peers of older versions
+//! What tenants see of the reports of nodes. These are filtered where the request arrives, because peers
 //! report everything.
 
 use koios_peer_calls::rule_reports::GroupReport;

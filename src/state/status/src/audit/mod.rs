@@ -1,7 +1,7 @@
 //! The audit trail: who has changed data or settings, and who was refused.
 //!
 //! It is kept like the events of `/cluster`: every node has all `entries`, in memory and in a file. The file and the calls
-//! are not those of the events, which every reader may see, also on a node of an earlier version.
+//! are not those of the events, which every reader may see, also on a node of the previous release.
 //!
 //! A node sends its entry to all peers before it answers the client. It also publishes a digest of all that it has, and
 //! a peer with another digest fetches what differs. That is how a node that joins or returns gets the entries.
@@ -151,7 +151,8 @@ impl AuditTrail {
             match result {
                 Ok(entries) => self.merge(entries),
                 Err(CallError::Unknown(_)) => {
-                    warnings.push(format!("{} records nothing, because it runs an older version", m.name));
+                    warnings
+                        .push(format!("{} records nothing, because its version has no audit trail", m.name));
                 }
                 Err(why) => warnings.push(format!("the last entries of {} may be missing: {why}", m.name)),
             }

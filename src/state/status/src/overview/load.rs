@@ -386,7 +386,7 @@ mod tests {
             }
             let history = LoadHistory::from_json(&history.to_json());
             let (hour, long) = (history.graphs(), history.long_graphs());
-            assert_eq!(hour.for_range(&Default::default(), DAY_MS), &hour, "an older node");
+            assert_eq!(hour.for_range(&Default::default(), DAY_MS), &hour, "without long graphs");
             [HOUR_MS, DAY_MS, 30 * DAY_MS].map(|range_ms| {
                 let at = &hour.for_range(&long, range_ms).at;
                 assert!(at.len() <= 61);

@@ -211,7 +211,7 @@ impl MergeIndexWriter {
         let Self { mut out, series_start, symbols, postings, dir, .. } = self;
         let lists_start = out.at;
         let (lists, table) = write_postings(&mut out, &symbols, postings, &dir)?;
-        // Old versions had label indices; now they are empty sections.
+        // Old versions of Prometheus had label indices; now they are empty sections.
         let toc = Toc {
             symbols: HEADER_BYTES,
             series: series_start,

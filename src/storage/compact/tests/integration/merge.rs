@@ -136,7 +136,7 @@ fn a_merged_block_names_the_cluster_of_its_sources() {
     let blocks = [written_by(1, None), written_by(2, Some("c1")), written_by(3, Some("c2"))];
     let cluster =
         |blocks: &[Block], n| merged(blocks, dir.path(), n).unwrap().meta().cluster().map(str::to_owned);
-    assert_eq!(cluster(&blocks[..2], 9).as_deref(), Some("c1"), "an older version wrote the first one");
+    assert_eq!(cluster(&blocks[..2], 9).as_deref(), Some("c1"), "the first one names none");
     assert_eq!(cluster(&blocks[1..], 8), None);
 }
 

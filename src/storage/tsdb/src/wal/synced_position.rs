@@ -3,7 +3,7 @@
 //! Without it, a lost end of the WAL looks like a write that a crash interrupted, and a lost newest segment
 //! leaves no trace. 28 bytes: segment, offset, oldest time, CRC32C of the 24 bytes before; little-endian. The
 //! file is written after each sync and is itself not synced, so it may be behind the WAL, but never ahead of
-//! it. Missing or damaged, it counts as "not known". Earlier versions ignore it.
+//! it. Missing or damaged, it counts as "not known".
 
 use std::fs::{File, OpenOptions};
 use std::io;

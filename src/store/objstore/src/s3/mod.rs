@@ -57,7 +57,7 @@ pub(crate) async fn open(c: &S3Config) -> Result<StorePair, ObjstoreError> {
     store_pair(&c.http, |options| Ok(Arc::new(builder.clone().with_client_options(options).build()?)))
 }
 
-/// The key in base64. The file has the bytes themselves, as for Thanos, or base64, as earlier versions required.
+/// The key in base64. The file has the bytes themselves, as for Thanos, or base64.
 fn customer_key(file: &Path) -> Result<String, ObjstoreError> {
     let bytes = blocking(|| std::fs::read(file)).map_err(|e| ObjstoreError::local("read", file, e))?;
     let decoded = BASE64_STANDARD.decode(bytes.trim_ascii()).unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! Whether a node is a sidecar never changes while its process runs. So each node is asked once per generation, and
 //! again until it answers. A node that stops answering keeps its last known state, because its absence must be
-//! reported. One that this process has never reached is a sidecar if its record says so, which it does from version 0.3.0.
+//! reported. One that this process has never reached is a sidecar if its record says so.
 //! Bound: the number of nodes in the given list.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Says whose data a block of a shared bucket has.
 //!
-//! The cluster that a block names decides, if a record knows it. A cluster without a record, as those of earlier
-//! versions, belongs where the labels of its newest block do. A block that names no cluster goes by its labels; if
+//! The cluster that a block names decides, if a record knows it. A cluster without a record
+//! belongs where the labels of its newest block do. A block that names no cluster goes by its labels; if
 //! nobody has these, it belongs to the first installation. A block of Thanos or Prometheus belongs to the installation
 //! whose labels it has among its own. Invariant: what two installations could claim belongs to neither.
 
@@ -156,7 +156,7 @@ mod tests {
             (block(2, "koios", "z", 3), [Other, Own], "a replaced cluster"),
             (block(3, "koios", "old", 0), [Own, Other], "earlier labels"),
             (block(4, "koios", "b", 0), [Other, Own], "a recovered WAL"),
-            (block(5, "koios", "unknown", 0), [Own, Other], "of version 0.1.0"),
+            (block(5, "koios", "unknown", 0), [Own, Other], "its cluster has no record"),
             (block(6, "koios", "a", 5), [Other, Own], "goes with the newest block of its cluster"),
             (block(7, "koios", "b", 5), [Other, Own], "a cluster without a record"),
             (block(8, "koios", "c", 6), [Other, Other], "a third one without a record"),

@@ -43,7 +43,7 @@ pub const VIA_HEADER: &str = "x-koios-via";
 pub const SLOTS_HEADER: &str = "x-koios-slots";
 /// Carries the slot of a series between Koios clusters. No series has a label of this name.
 pub(crate) const STORED_SLOT_LABEL: &str = "__koios_slot__";
-/// Its value for `ReplicaSlot::MERGED`. Versions up to 0.3.0 read it as slot 0.
+/// Its value for `ReplicaSlot::MERGED`.
 const STORED_MERGED_SLOT: &str = "00";
 
 /// Adds a token to a request that proves that a node of this cluster sent it.

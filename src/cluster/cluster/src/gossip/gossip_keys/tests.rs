@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 pub(crate) fn record() -> NodeRecord {
     NodeRecord {
-        version: "0.2.0".into(),
+        version: "1.2.3".into(),
         revision: "0123abcd".into(),
         format_version: 7,
         born: 99,

@@ -33,7 +33,7 @@ impl PeerBook {
         let Some(peer) = self.peers.get(&m.name) else { return Default::default() };
         let is_other_disk = |old: &NodeRecord| match (old.born, m.record.born) {
             (_, 0) => false,
-            // Versions before `born` do not publish it. A disk that is newer than the last known process is another one.
+            // A stored record may lack `born`. A disk that is newer than the last known process is another one.
             (0, born) => born > peer.generation,
             (was, is) => was != is,
         };

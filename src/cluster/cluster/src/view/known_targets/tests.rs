@@ -49,7 +49,7 @@ fn equal_digests_need_no_question_and_others_one() {
             && known.is_pending("x")
             && !known.may_own("new", 1)
     );
-    assert!(known.may_own("old", 99) && !known.has("old", 99), "an older version");
+    assert!(known.may_own("old", 99) && !known.has("old", 99), "it has no digest");
     let asked = l.update(S, &v);
     assert_eq!(names(&asked), ["x"], "one of those who say the same");
     assert!(l.update(2 * S, &v).len() == 1 && l.update(3 * S, &v).is_empty(), "then the other, and a pause");

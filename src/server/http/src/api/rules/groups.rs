@@ -1,6 +1,6 @@
 //! Collects the rule groups of all nodes and of external endpoints.
 //!
-//! Nodes leave out what was not asked for, but only to save time: endpoints and older nodes report everything, so all
+//! Nodes leave out what was not asked for, but only to save time: endpoints report everything, so all
 //! filters are applied here too. For a page, nodes first report only the names of their groups.
 
 use std::collections::BTreeSet;

@@ -34,7 +34,7 @@ pub(super) fn find<'a>(name: &'a str, value: &'a Value, found: &mut Vec<Embedded
             let packed =
                 packed.filter(|file| [".json", ".yml", ".yaml"].iter().any(|end| file.contains(end)));
             found.extend(packed.map(|file| (&**file, unread("binaryData"))));
-            // The annotations of kubectl repeat an earlier version of the object.
+            // The annotations of kubectl repeat the object as it was last applied.
             for (key, field) in fields.iter().filter(|(key, _)| *key != "metadata") {
                 find(if key == "spec" || key == "json" { name } else { key }, field, found);
             }

@@ -1,4 +1,4 @@
-//! What tells of clusters that keep no record in the bucket: those of versions up to 0.2.0, and those whose records were
+//! What tells of clusters that keep no record in the bucket: those that have never written one, and those whose records were
 //! deleted. Their archived WALs have their present labels and grow while they live. Blocks have the labels of their time.
 
 use std::collections::BTreeMap;
