@@ -130,7 +130,7 @@ async fn a_directory_with_imported_blocks_answers_as_before() {
 
 #[tokio::test]
 async fn directories_with_tenants_rules_and_a_deletion_answer_as_before() {
-    for name in ["koios-data-2", "koios-data-3", "koios-data-5"] {
+    for name in ["koios-data-2", "koios-data-3", "koios-data-5", "koios-data-6"] {
         Fixture::at(data(name)).answers_as_before().await;
     }
 }
