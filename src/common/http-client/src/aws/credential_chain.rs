@@ -192,7 +192,8 @@ impl Signer {
         ];
         let mut request = api.form("", &fields).await?;
         if let Proof::Credentials(credentials, _) = proof {
-            request = Signature { credentials, region, service: "sts" }.signed(request)?;
+            request = Signature { credentials, region, service: "sts", now_ms: self.clock.now_ms() }
+                .signed(request)?;
         }
         let answer = api.send(request).await?.xml(&format!("{action}Response"));
         let answer = answer.map_err(|why| why.context(&format!("cannot assume {role}")))?;

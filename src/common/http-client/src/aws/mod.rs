@@ -81,7 +81,7 @@ impl Signer {
     pub async fn signature<'a>(&'a self, service: &'a str) -> Result<Signature<'a>> {
         let region = self.region().await?;
         let credentials = self.credentials.get_or(Box::pin(self.find_credentials())).await?;
-        Ok(Signature { credentials, region, service })
+        Ok(Signature { credentials, region, service, now_ms: self.clock.now_ms() })
     }
 }
 

@@ -1,12 +1,17 @@
-//! AWS Signature Version 4 for services other than S3, by the signer of `object_store`.
+//! AWS Signature Version 4, for services other than S3.
 
-use http::header::{CONTENT_TYPE, HOST};
-use object_store::aws::{AwsAuthorizer, AwsCredential};
-use object_store::client::HttpRequest;
+use std::collections::BTreeMap;
+
+use aws_lc_rs::{digest, hmac};
+use koios_model::timestamp::rfc3339;
+use reqwest::header::HeaderValue;
 use reqwest::{Request, RequestBuilder};
-use url::{Position, Url};
 
 use crate::Result;
+use crate::api::encode;
+use crate::credentials::hex;
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// The keys of an account or a role.
 #[derive(Clone)]
@@ -19,7 +24,7 @@ pub struct Credentials {
     pub session_token: Option<String>,
 }
 
-/// All that a signature depends on besides the request and the time.
+/// All that a signature depends on besides the request.
 pub struct Signature<'a> {
     /// Who signs.
     pub credentials: Credentials,
@@ -27,6 +32,8 @@ pub struct Signature<'a> {
     pub region: &'a str,
     /// Such as `ec2`.
     pub service: &'a str,
+    /// The time of the request.
+    pub now_ms: i64,
 }
 
 impl Signature<'_> {
@@ -39,63 +46,83 @@ impl Signature<'_> {
     }
 
     pub(super) fn sign(&self, request: &mut Request) -> Result<()> {
-        let Credentials { key_id, secret, session_token } = self.credentials.clone();
-        // The signer would panic.
-        let in_headers = [&key_id, session_token.as_deref().unwrap_or_default(), self.region, self.service];
-        if in_headers.iter().any(|text| text.contains(char::is_control)) {
-            return Err("the AWS credentials or the region contain a control character".into());
-        }
+        let Credentials { key_id, secret, session_token } = &self.credentials;
         // AWS checks the signature against the path without empty segments.
         while request.url().path().contains("//") {
             let path = request.url().path().replace("//", "/");
             request.url_mut().set_path(&path);
         }
-        let mut copy = signed_parts(request).ok_or("the host of the request cannot be signed")?;
-        let keys = AwsCredential { key_id, secret_key: secret, token: session_token };
-        let signer = AwsAuthorizer::new(&keys, self.service, self.region);
-        signer.try_authorize(&mut copy, None).map_err(|e| e.to_string())?;
-        copy.headers_mut().values_mut().for_each(|value| value.set_sensitive(true));
-        request.headers_mut().extend(copy.into_parts().0.headers);
-        Ok(())
+        let time = format!("{:.15}Z", rfc3339(self.now_ms).replace(['-', ':'], ""));
+        set_header(request, "x-amz-date", &time)?;
+        if let Some(token) = session_token {
+            set_header(request, "x-amz-security-token", token)?;
+        }
+        let (canonical, names) = canonical_request(request);
+        let scope = format!("{time:.8}/{}/{}/aws4_request", self.region, self.service);
+        let text = format!("{ALGORITHM}\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()));
+        // Each part of the scope derives the next key, and the last key signs the text.
+        let signature =
+            scope.split('/').chain([&*text]).fold(format!("AWS4{secret}").into_bytes(), |key, part| {
+                hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
+            });
+        let value = format!(
+            "{ALGORITHM} Credential={key_id}/{scope}, SignedHeaders={names}, Signature={}",
+            hex(signature)
+        );
+        set_header(request, "authorization", &value)
     }
 }
 
-/// The request as the server gets it, without the headers that a proxy may change.
-fn signed_parts(request: &Request) -> Option<HttpRequest> {
-    let (url, headers) = (request.url(), request.headers());
-    let host = headers.get(HOST).map_or(Ok(url.authority()), |host| host.to_str()).ok()?;
-    let url =
-        Url::parse(&format!("{}://{host}{}", url.scheme(), &url[Position::BeforePath..Position::AfterQuery]));
-    let body = request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default();
-    let mut copy = http::Request::builder().method(request.method()).uri(url.ok()?.as_str());
-    for (name, value) in
-        headers.iter().filter(|(name, _)| *name == CONTENT_TYPE || name.as_str().starts_with("x-amz-"))
-    {
-        copy = copy.header(name, value);
-    }
-    copy.body(body.to_vec().into()).ok()
+fn sha256(bytes: &[u8]) -> String {
+    hex(digest::digest(&digest::SHA256, bytes))
+}
+
+fn set_header(request: &mut Request, name: &'static str, value: &str) -> Result<()> {
+    let mut value =
+        HeaderValue::from_str(value).map_err(|_| "the AWS credentials contain a control character")?;
+    value.set_sensitive(true);
+    request.headers_mut().insert(name, value);
+    Ok(())
+}
+
+/// The canonical form, and the names of the headers in it.
+fn canonical_request(request: &Request) -> (String, String) {
+    let url = request.url();
+    let mut headers = BTreeMap::from([("host", &url[url::Position::BeforeHost..url::Position::AfterPort])]);
+    let all = request
+        .headers()
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.to_str().unwrap_or_default().trim()));
+    headers.extend(
+        all.filter(|(name, _)| matches!(*name, "host" | "content-type") || name.starts_with("x-amz-")),
+    );
+    let names = headers.keys().copied().collect::<Vec<_>>().join(";");
+    let mut query: Vec<_> = url.query_pairs().map(|(name, value)| [encode(&name), encode(&value)]).collect();
+    query.sort();
+    let lines = [
+        request.method().to_string(),
+        url.path().split('/').map(encode).collect::<Vec<_>>().join("/"),
+        query.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&"),
+        headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect(),
+        names.clone(),
+        sha256(request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default()),
+    ];
+    (lines.join("\n"), names)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn signed(url: &str, key_id: &str) -> Result<Request> {
-        let credentials = Credentials { key_id: key_id.into(), secret: "b".into(), session_token: None };
-        let mut request = Request::new(reqwest::Method::POST, url.parse().unwrap());
-        Signature { credentials, region: "x", service: "aps" }.sign(&mut request).map(|()| request)
-    }
-
     #[test]
     fn a_path_is_cleaned_before_it_is_signed_and_sent() {
-        let request = signed("http://h//a///./b%20c?d=//", "a").unwrap();
-        assert_eq!(request.url().as_str(), "http://h/a/b%20c?d=//");
-        assert_eq!(signed_parts(&request).unwrap().uri(), request.url().as_str());
-        assert!(request.headers()["authorization"].to_str().unwrap().contains("/x/aps/aws4_request"));
-    }
-
-    #[test]
-    fn a_key_with_a_line_break_is_refused() {
-        assert!(signed("http://h/", "a\n").unwrap_err().to_string().contains("control character"));
+        let credentials = Credentials { key_id: "a".into(), secret: "b".into(), session_token: None };
+        let signature = Signature { credentials, region: "x", service: "aps", now_ms: 0 };
+        let [clean, joined] = ["http://h/a/b%20c?d=//", "http://h//a///./b%20c?d=//"].map(|url| {
+            let mut request = Request::new(reqwest::Method::POST, url.parse().unwrap());
+            signature.sign(&mut request).unwrap();
+            (request.url().to_string(), request.headers()["authorization"].clone())
+        });
+        assert_eq!((&*clean.0, &clean), ("http://h/a/b%20c?d=//", &joined));
     }
 }

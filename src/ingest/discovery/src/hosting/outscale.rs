@@ -27,7 +27,7 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         secret: provider.secret("secret_key")?,
         session_token: None,
     };
-    let signature = Signature { credentials, region, service: "oapi" };
+    let signature = Signature { credentials, region, service: "oapi", now_ms: provider.clock.now_ms() };
     let (mut targets, mut cursor, mut body) = (Vec::new(), Cursor::default(), json!({}));
     loop {
         let page =
