@@ -106,10 +106,9 @@ pub struct Sources {
     pub mirror: Option<Box<dyn Mirror>>,
 }
 
-/// The revisions that are published and saved, and the size of the file in bytes.
+/// The revision that is saved, and the size of the file in bytes.
 #[derive(Default)]
 struct FileState {
-    published: u64,
     saved: u64,
     bytes: usize,
 }
@@ -172,7 +171,7 @@ impl<D: Document, E: Environment> Driver<D, E> {
             file.bytes = self.environment.write(&changed)?;
             // Once more, because the document may have had other changes meanwhile.
             self.change(change);
-            self.publish(&mut file);
+            self.environment.reports().publish(Some(&Summary::<D>(changed.summary())));
             Ok(())
         })
     }
@@ -188,20 +187,13 @@ impl<D: Document, E: Environment> Driver<D, E> {
         blocking(|| {
             let mut file = self.file.lock();
             let revision = self.revision();
-            self.publish(&mut file);
             let content = self.read().clone();
+            // First, so that the peers get the change also if this disk is full.
+            self.environment.reports().publish(Some(&Summary::<D>(content.summary())));
             file.bytes = self.environment.write(&content)?;
             file.saved = revision;
             Ok(())
         })
-    }
-
-    fn publish(&self, file: &mut FileState) {
-        let revision = self.revision();
-        if std::mem::replace(&mut file.published, revision) != revision {
-            let summary = Summary::<D>(self.read().summary());
-            self.environment.reports().publish(Some(&summary));
-        }
     }
 
     /// Brings the copy in the bucket up to date, if there is one.

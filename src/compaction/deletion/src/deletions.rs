@@ -86,7 +86,7 @@ impl Deletions {
             true => Sources { peers: Pace::Prompt, mirror: storage.mirror(MIRROR) },
             false => Sources { peers: Pace::Never, mirror: None },
         };
-        Self {
+        let deletions = Self {
             log: documents.follow(DocumentCell::new(log).into(), sources),
             caught_up: watch::Sender::new(!setup.enabled),
             admission: tokio::sync::Mutex::default(),
@@ -94,7 +94,9 @@ impl Deletions {
             undo_failure: parking_lot::Mutex::default(),
             storage,
             setup,
-        }
+        };
+        deletions.publish_rewrites();
+        deletions
     }
 
     /// True as soon as peers may read this node's data.

@@ -27,7 +27,6 @@ impl Report for UsesOnlyLog {
 impl Deletions {
     /// Starts the loop that applies what this node has missed or not finished; then peers may read its data.
     pub fn follow(self: &Arc<Self>) {
-        self.publish_rewrites();
         self.setup.peers.reports().publish(Some(&UsesOnlyLog(true)));
         if self.setup.enabled {
             self.setup.tasks.supervise("missed-deletions", self.clone(), Self::run);
