@@ -185,11 +185,12 @@ impl RunningNode {
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
         koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
-        components.cluster.security.start(
-            &components.runtime.tasks,
+        let (cluster, tasks) = (&components.cluster, &components.runtime.tasks);
+        cluster.security.start(
+            tasks,
             gossip,
             &registry,
-            (&components.cluster.calls, &peers),
+            (&cluster.calls, &peers),
             &components.queries.problems,
         );
         let (me, peers, querier, frontend) = (&self.me, &peers, &querier, &frontend);
