@@ -186,8 +186,9 @@ impl Api {
     /// The first node that does.
     pub async fn has_two_copies(&self) -> Result<(), String> {
         let data = self.data("/api/v1/cluster/nodes", &[]).await?;
-        let declares =
-            |n: &&Value| ["sole", "holes"].iter().any(|list| n["head"][list] != serde_json::json!([]));
+        let declares = |n: &&Value| {
+            ["singleCopyRanges", "lostRanges"].iter().any(|list| n["head"][list] != serde_json::json!([]))
+        };
         data["nodes"]
             .as_array()
             .ok_or("no nodes")?

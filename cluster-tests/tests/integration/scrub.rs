@@ -88,7 +88,7 @@ async fn a_damaged_block_stays_if_its_copy_was_lost_with_a_disk() {
         let all = a.api().data("/api/v1/cluster/nodes", &[]).await?;
         let ranges =
             |n: usize, list: &str| all["nodes"][n]["head"][list].as_array().cloned().unwrap_or_default();
-        Ok(["sole", "holes"].map(|list| [ranges(0, list), ranges(1, list)].concat()))
+        Ok(["singleCopyRanges", "lostRanges"].map(|list| [ranges(0, list), ranges(1, list)].concat()))
     })
     .await;
     // The scrubs of both nodes take three rounds of 2 s to agree on a block.

@@ -275,7 +275,7 @@ async fn a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
         let covers = |r: &Value| r["from"].as_i64() <= Some(t) && r["until"].as_i64().is_none_or(|u| u >= t);
         if ranges.as_array().into_iter().flatten().any(covers) { Ok(()) } else { Err(data.to_string()) }
     };
-    until("b knows that a is alone with it", TIMEOUT, || claimed(b.api(), "sole")).await;
+    until("b knows that a is alone with it", TIMEOUT, || claimed(b.api(), "singleCopyRanges")).await;
     lose_disk(&mut a);
     a = a.spec.start();
     both_ready(&a, &b).await;
@@ -301,7 +301,7 @@ async fn a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
     for node in [&a, &b] {
         flagged(node).await;
     }
-    claimed(a.api(), "holes").await.expect("a says it itself");
+    claimed(a.api(), "lostRanges").await.expect("a says it itself");
     let now = now() + 1.0;
     let fresh = series(&[("__name__", "kept")], &[((now * 1000.0) as i64, 2.0)]);
     assert_eq!(Push::v1(vec![fresh]).to(a.spec.http()).await.expect("an answer").status, 204);
