@@ -127,12 +127,7 @@ impl Settings {
             read_bucket(bucket_file.as_deref(), inline, &args.storage_path).map_err(|e| e.to_string())?;
         let bucket_yaml = bucket_yaml(bucket_file.as_deref(), inline).map_err(|e| e.to_string())?;
         let joins = !join.is_empty() || !peers.is_empty();
-        let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
-        let unknown = variables::unknown(set.filter_map(|(name, _)| name.into_string().ok()));
-        if !joins && !unknown.is_empty() {
-            return Err(unknown.join("\n"));
-        }
-        args.ignored_flags.extend(unknown);
+        args.ignored_flags.extend(variables::check(joins)?);
         let (ring, secret) = key_ring(&args, &config, joins)?;
         let ring = Arc::new(ring);
         let configuration = NodeConfiguration::new(found, shared, &args.storage_path, ring.clone(), joins);

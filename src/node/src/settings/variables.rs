@@ -8,8 +8,15 @@ use super::cli::Cli;
 
 const PREFIX: &str = "KOIOS_CLUSTER_";
 
+/// Returns the messages for the log of a node that `joins` others. For any other node they are the error.
+pub(super) fn check(joins: bool) -> Result<Vec<String>, String> {
+    let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    let unknown = unknown(set.filter_map(|(name, _)| name.into_string().ok()));
+    if joins || unknown.is_empty() { Ok(unknown) } else { Err(unknown.join("\n")) }
+}
+
 /// A message for each of these variables that looks like that of a flag `--cluster.*`, but is none.
-pub(super) fn unknown(names: impl Iterator<Item = String>) -> Vec<String> {
+fn unknown(names: impl Iterator<Item = String>) -> Vec<String> {
     // Kubernetes sets such variables for each Service, and one may be called koios-cluster.
     let is_of_service = |name: &str| name.contains("_SERVICE_") || name.contains("_PORT");
     let unknown = |name: String| {
