@@ -100,7 +100,7 @@ impl Settings {
     ///
     /// # Errors
     /// An error message for the terminal: what failed, where, why, and how to fix it.
-    pub fn read(mut args: RunArgs) -> Result<Self, String> {
+    pub fn read(args: RunArgs) -> Result<Self, String> {
         koios_migration::check_version(&args.storage_path).map_err(|e| e.to_string())?;
         let (mut config, found) = select_config(&args)?;
         let shared = cluster_settings::open(&args, &mut config)?;
@@ -127,7 +127,6 @@ impl Settings {
             read_bucket(bucket_file.as_deref(), inline, &args.storage_path).map_err(|e| e.to_string())?;
         let bucket_yaml = bucket_yaml(bucket_file.as_deref(), inline).map_err(|e| e.to_string())?;
         let joins = !join.is_empty() || !peers.is_empty();
-        args.ignored_flags.extend(variables::check(joins)?);
         let (ring, secret) = key_ring(&args, &config, joins)?;
         let ring = Arc::new(ring);
         let configuration = NodeConfiguration::new(found, shared, &args.storage_path, ring.clone(), joins);
@@ -328,6 +327,7 @@ fn key_ring(args: &RunArgs, config: &Config, joins: bool) -> Result<(KeyRing, Op
 }
 
 fn static_peers(args: &RunArgs, config: &Config) -> Result<Vec<String>, String> {
+    variables::check()?;
     let peers =
         if args.static_peers.is_empty() { &config.koios.cluster.static_peers } else { &args.static_peers };
     match peers.iter().find(|p| !koios_config::is_host_and_port(p)) {
