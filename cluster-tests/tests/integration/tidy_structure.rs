@@ -11,7 +11,7 @@ const FOLDER_FILES_MAX: usize = 25;
 
 /// Files that may keep all components of the node. Others are given what they use.
 const KEEP_COMPONENTS: [&str; 3] =
-    ["src/node/src/start.rs", "src/node/src/start/joining.rs", "src/node/src/metrics/mod.rs"];
+    ["src/node/src/start.rs", "src/node/src/start/join_steps.rs", "src/node/src/metrics/mod.rs"];
 
 /// Files that spawn a loop themselves, each with what ends or restarts the loop.
 const SPAWN_LOOPS: &[(&str, &str)] = &[

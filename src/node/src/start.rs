@@ -1,10 +1,10 @@
 //! The start sequence of a node.
 //!
 //! Settings, lock, identity, listeners (early, so that a port in use is reported first), bucket, gossip with
-//! state `starting`, HTTP and gRPC (which report "not ready"), WAL replay, actors, `joining`, ready. Then the
+//! state `starting`, HTTP and gRPC (which report "not ready"), WAL replay, actors, `join_steps`, ready. Then the
 //! node waits for signals.
 
-mod joining;
+mod join_steps;
 
 use std::net::TcpListener;
 use std::process::ExitCode;
@@ -38,7 +38,7 @@ use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use self::joining::Joining;
+use self::join_steps::JoinSteps;
 use crate::banner::Banner;
 use crate::components::configuration::start_loader;
 use crate::components::gossip::{self, GossipStart};
@@ -436,13 +436,18 @@ impl RunningNode {
         };
         let installation =
             self.components.installation(&self.settings, self.me.generation.born, gossip, &self.opened);
-        let joining =
-            Joining { join, components: self.components.clone(), api: api.clone(), installation, documents };
+        let steps = JoinSteps {
+            join,
+            components: self.components.clone(),
+            api: api.clone(),
+            installation,
+            documents,
+        };
         let duplicate = wait_for_duplicate(&self.gossiping.gossip);
         tokio::select! {
             why = duplicate => Err(why),
             why = wait_for_too_old_cluster(&self.gossiping.gossip) => Err(format!("cannot join: {why}")),
-            joined = self.components.runtime.net.spawn(joining.run()) => {
+            joined = self.components.runtime.net.spawn(steps.run()) => {
                 let joined = joined.map_err(|e| e.to_string())??;
                 // After the deletions that the node has missed, which are not meant for these blocks.
                 self.components.blocks.start_backfill(&self.settings).await;

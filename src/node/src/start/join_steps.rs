@@ -18,7 +18,7 @@ use crate::node_api::NodeApiHandler;
 const FIRST_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of a node that take part in joining.
-pub(super) struct Joining {
+pub(super) struct JoinSteps {
     pub join: ClusterJoin,
     pub components: Arc<NodeComponents>,
     pub api: Arc<NodeApiHandler>,
@@ -26,7 +26,7 @@ pub(super) struct Joining {
     pub documents: Arc<Documents>,
 }
 
-impl Joining {
+impl JoinSteps {
     /// Returns when the node may become ready.
     pub async fn run(self) -> Result<JoinResult, String> {
         let (admitted, had_peers) = (Notify::new(), self.join.had_peers());
