@@ -79,11 +79,6 @@ impl Params {
         Ok(Self { access: tenants::access(request), ..Self::new(pairs) })
     }
 
-    /// The name of each parameter.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.pairs.iter().map(|(name, _)| name.as_str())
-    }
-
     /// The first value of `name`. `None` if it is missing or empty.
     pub fn first(&self, name: &str) -> Option<&str> {
         // As in Go, only the first value counts.

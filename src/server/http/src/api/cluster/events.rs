@@ -23,7 +23,7 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 /// Answers GET, even if the node is not ready.
 ///
 /// # Errors
-/// `bad_data` if `after` is not a number, or for any other parameter.
+/// `bad_data` if `after` is not a number, or for `since`.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let since = after(&params)?.unwrap_or(0);
     let events: Value =
@@ -35,7 +35,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 /// Answers GET with a stream, even if the node is not ready.
 ///
 /// # Errors
-/// `bad_data` if `after` is not a number, or for any other parameter.
+/// `bad_data` if `after` is not a number, or for `since`.
 pub async fn live(
     state: web::Data<ApiState>,
     request: HttpRequest,
@@ -58,9 +58,9 @@ pub async fn live(
 }
 
 fn after(params: &Params) -> Result<Option<u64>, ApiError> {
-    // With a misspelt name, a client that polls would get the same events again and again.
-    if let Some(unknown) = params.names().find(|name| *name != "after") {
-        return Err(invalid(unknown, "there is no such parameter. The only one is `after`"));
+    // If it were ignored, a client that polls would get the same events again and again.
+    if params.first("since").is_some() {
+        return Err(invalid("since", "there is no such parameter. Write `after`"));
     }
     let Some(text) = params.first("after").filter(|text| !text.is_empty()) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| invalid("after", &format!("{text:?} is not the number of an event")))
