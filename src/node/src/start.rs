@@ -185,12 +185,11 @@ impl RunningNode {
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
         koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
-        let (cluster, tasks) = (&components.cluster, &components.runtime.tasks);
-        cluster.security.start(
-            tasks,
+        components.cluster.security.start(
+            &components.runtime.tasks,
             gossip,
             &registry,
-            (&cluster.calls, &peers),
+            (&components.cluster.calls, &peers),
             &components.queries.problems,
         );
         let (me, peers, querier, frontend) = (&self.me, &peers, &querier, &frontend);
@@ -211,15 +210,8 @@ impl RunningNode {
         let rules = RuleComponents::start(wiring, writes.distributor.clone());
         let queues = remote_write::start_queues(wiring);
         let sources = components.ingest.sources(wiring);
-        let metrics = MetricSources {
-            components: components.clone(),
-            configuration: settings.configuration.clone(),
-            gossip: gossip.clone(),
-            targets: sources.clone(),
-            receiver: writes.receiver.clone(),
-            frontend: frontend.clone(),
-        };
-        metrics.register(&registry);
+        MetricSources::of(components.clone(), wiring, sources.clone(), writes.receiver.clone())
+            .register(&registry);
         let departure = DepartureComponents::start(wiring);
         departure.copies.export(&registry);
         let caught_up = departure.admin.deletions.caught_up();

@@ -109,7 +109,7 @@ async fn three_zones_are_plain_inside_and_encrypted_between() {
     }
 
     let token = KeyRing::from_file("default", &dir.join("koios-ca/cluster-secret")).unwrap().rpc_token(ms());
-    for method in ["/koios.peer.v1.Peer/Report", "/thanos.Store/LabelNames"] {
+    for method in ["/koios.peer.v1.Peer/Call", "/thanos.Store/LabelNames"] {
         assert_eq!(
             roles::grpc_status(&nodes[0], method, Some(("x-koios-token", &token))).await,
             401,

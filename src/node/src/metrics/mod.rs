@@ -19,20 +19,38 @@ use koios_targets::sources::shared_sources::SharedSources as TargetSources;
 use koios_targets::{ScrapeLoad, TargetRegistry};
 use koios_telemetry::{MetricWriter, Registry, process_collector};
 
-use crate::components::NodeComponents;
+use crate::components::{NodeComponents, Wiring};
 use crate::version::{REVISION, VERSION};
 
 /// Sources of the metrics.
 pub struct MetricSources {
-    pub components: Arc<NodeComponents>,
-    pub frontend: Arc<koios_frontend::Frontend>,
-    pub configuration: Arc<NodeConfiguration>,
-    pub gossip: Arc<Gossip>,
-    pub targets: Arc<TargetSources>,
-    pub receiver: Option<Arc<Receiver>>,
+    components: Arc<NodeComponents>,
+    frontend: Arc<koios_frontend::Frontend>,
+    configuration: Arc<NodeConfiguration>,
+    gossip: Arc<Gossip>,
+    targets: Arc<TargetSources>,
+    receiver: Option<Arc<Receiver>>,
 }
 
 impl MetricSources {
+    /// The sources of the node with these `components`.
+    pub fn of(
+        components: Arc<NodeComponents>,
+        wiring: Wiring<'_>,
+        targets: Arc<TargetSources>,
+        receiver: Option<Arc<Receiver>>,
+    ) -> Self {
+        let (frontend, gossip) = (wiring.frontend.clone(), wiring.gossip.clone());
+        Self {
+            components,
+            frontend,
+            configuration: wiring.settings.configuration.clone(),
+            gossip,
+            targets,
+            receiver,
+        }
+    }
+
     /// Registers the metrics of the process and of all sources.
     pub fn register(self, registry: &Registry) {
         process_collector(registry);

@@ -12,7 +12,7 @@ pub(super) fn check() -> Result<(), String> {
 }
 
 fn is_misnamed(name: &str) -> bool {
-    name.strip_prefix("KOIOS_CLUSTER_").is_some_and(|rest| ["PEER", "PEERS", "STATIC_PEERS"].contains(&rest))
+    name.strip_prefix("KOIOS_CLUSTER_").is_some_and(|rest| ["PEER", "PEERS"].contains(&rest))
 }
 
 #[cfg(test)]

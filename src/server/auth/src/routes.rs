@@ -179,8 +179,6 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/koios.peer.v1.Peer/Select", Rule::Nodes),
     ("/koios.peer.v1.Peer/EvaluateHeads", Rule::Nodes),
     ("/koios.peer.v1.Peer/Labels", Rule::Nodes),
-    ("/koios.peer.v1.Peer/Report", Rule::Nodes),
-    ("/koios.peer.v1.Peer/Act", Rule::Nodes),
     ("/koios.peer.v1.Peer/Write", Rule::Nodes),
     ("/koios.peer.v1.Peer/Call", Rule::Nodes),
     ("/koios.peer.v1.Peer/CallStream", Rule::Nodes),
