@@ -13,12 +13,13 @@ pub type Vector = BTreeMap<String, String>;
 /// The HTTP client of all tests. Making one takes long, because it reads the certificates of the system.
 pub(crate) fn shared_client() -> reqwest::Client {
     static CLIENT: OnceLock<reqwest::Client> = OnceLock::new();
-    let new = || {
-        // Each test has its own async runtime, so connections cannot be shared.
-        let client = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0);
-        client.timeout(Duration::from_secs(20)).build().expect("HTTP client")
-    };
-    CLIENT.get_or_init(new).clone()
+    CLIENT.get_or_init(|| new_client(Duration::from_secs(20))).clone()
+}
+
+fn new_client(timeout: Duration) -> reqwest::Client {
+    // Each test has its own async runtime, so connections cannot be shared.
+    let client = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0);
+    client.timeout(timeout).build().expect("HTTP client")
 }
 
 /// Client for one node.
@@ -38,6 +39,11 @@ impl Api {
     /// The same client, whose GET requests are evaluated each time: not cached, and not joined with equal ones.
     pub fn uncached(&self) -> Self {
         Self { no_store: true, ..self.clone() }
+    }
+
+    /// The same client for requests whose work may take this long.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { client: new_client(timeout), ..self.clone() }
     }
 
     /// Sends a GET and returns status and body.

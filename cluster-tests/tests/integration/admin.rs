@@ -135,7 +135,9 @@ async fn deleted_series_are_gone_from_a_shared_bucket() {
         ("demo_cpu_seconds_total", "{__name__=~\"demo_.*\",__name__!=\"demo_cpu_seconds_total\"}");
     let before = [series(&apis[0], gone).await, series(&apis[1], stays).await];
     assert!(before[0] > 0.0 && before[1] > 10.0, "{before:?}");
-    let (status, body) = admin(&apis[1], "delete_series", &[("match[]", gone)]).await;
+    // Some 550 blocks get tombstones. A node waits this long for its peer.
+    let patient = apis[1].with_timeout(Duration::from_secs(120));
+    let (status, body) = admin(&patient, "delete_series", &[("match[]", gone)]).await;
     assert_eq!((status, body.as_str()), (204, ""));
     for api in &apis {
         assert_eq!((series(api, gone).await, series(api, stays).await), (0.0, before[1]));

@@ -37,6 +37,8 @@ use crate::shared_bucket::leases::LeaseManager;
 /// Lease that allows one deletion at a time.
 const GROUP: &str = "deletions";
 const PAUSE: Duration = Duration::from_millis(100);
+/// Blocks that get their tombstones at a time. Each waits for several syncs or requests, and holds its matching series.
+const BLOCKS_AT_ONCE: usize = 8;
 
 /// A deletion of series.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -150,8 +152,11 @@ pub(crate) async fn delete_in_blocks(
     let mut is_repeated = false;
     loop {
         let before = touched;
-        for id in list_affected(bucket, block_pool, deletion, &mut done).await? {
-            match delete_in(bucket, block_pool, dir, id, deletion).await {
+        let delete = |id| async move { (id, delete_in(bucket, block_pool, dir, id, deletion).await) };
+        let affected = list_affected(bucket, block_pool, deletion, &mut done).await?;
+        let mut results = stream::iter(affected).map(delete).buffer_unordered(BLOCKS_AT_ONCE);
+        while let Some((id, result)) = results.next().await {
+            match result {
                 Ok(None) => continue,
                 Ok(Some(series)) => touched += series,
                 Err(why) => refused.push(format!("block {id}: {why}")),
@@ -280,7 +285,7 @@ async fn delete_in_output(
     {
         return Ok(Some(0));
     }
-    match delete_by_index(bucket, dir, &meta, vec![deletion.clone()]).await {
+    match delete_by_index(bucket, &dir.join(id.to_string()), &meta, vec![deletion.clone()]).await {
         // No query can read it either.
         Err(why) if why.is_bad_data() => Ok(Some(0)),
         touched => touched.map(Some),
