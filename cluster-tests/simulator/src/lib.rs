@@ -14,6 +14,7 @@ pub mod documents;
 mod faults;
 mod gossip;
 mod ingest;
+pub mod job_changes;
 mod net;
 mod node;
 mod oracle;

@@ -268,6 +268,7 @@ mod shared_documents {
     use koios_rules::stored_rules::StoredRules;
     use koios_simulator::documents::{Changing, START_MS, run};
     use koios_simulator::rng::Rng;
+    use koios_versions::Registers;
     use serde_json::json;
 
     fn check_merge<D: Changing>() {
@@ -312,6 +313,7 @@ mod shared_documents {
         check_merge::<StoredRules>();
         check_merge::<DeletionLog>();
         check_merge::<LoopbackClaims>();
+        check_merge::<Registers>();
         check_merge::<UsageRecord>();
     }
 
@@ -326,6 +328,20 @@ mod shared_documents {
         check_driver::<StoredRules>(Pace::Prompt, 60);
         check_driver::<DeletionLog>(Pace::Prompt, 100);
         check_driver::<LoopbackClaims>(Pace::Prompt, 60);
+        check_driver::<Registers>(Pace::Prompt, 60);
         check_driver::<UsageRecord>(Pace::Slow, 20);
     }
+}
+
+/// A failing seed is printed with what has happened; `KOIOS_SIM_FROM` and `KOIOS_SIM_SEEDS` choose others.
+#[test]
+fn changes_of_jobs_store_no_target_twice_and_leave_none_out() {
+    let first = number("KOIOS_SIM_FROM").unwrap_or(1);
+    let seeds = first..first + number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 1_000 } else { 200 });
+    let results = Vec::from_iter(seeds.map(|seed| (seed, koios_simulator::job_changes::run(seed))));
+    let failed =
+        Vec::from_iter(results.iter().filter_map(|(seed, result)| Some((seed, result.as_ref().err()?))));
+    let causes = Vec::from_iter(failed.iter().map(|(seed, story)| (seed, story.lines().last())));
+    assert!(failed.is_empty(), "{}\n{} seeds fail: {causes:#?}", failed[0].1, failed.len());
+    assert!(results.iter().all(|(_, scrapes)| scrapes.as_ref().is_ok_and(|scrapes| *scrapes > 50)));
 }

@@ -90,7 +90,7 @@ async fn one_node_asks_a_provider_and_all_keep_its_last_list() {
     std::fs::write(dir.path().join("koios.yml"), config.to_string()).unwrap();
     let spec = |name| NodeSpec::new(name, dir.path());
     let first = spec("n0");
-    // The last one has no scraping node in its zone.
+    // The last one does not scrape.
     let ruler = spec("n2").join(&first).arg("--zone=b").arg("--roles=rules,query");
     let mut nodes = [first.start(), spec("n1").join(&first).start(), ruler.start()];
     let apis = nodes.each_ref().map(Node::api);
@@ -109,7 +109,7 @@ async fn one_node_asks_a_provider_and_all_keep_its_last_list() {
     };
     let targets = async || sum(r#"prometheus_sd_discovered_targets{config="a""#).await;
     until_equal(3.0, async || targets().await).await;
-    until_equal(2.0, async || sum("koios_sd_leads").await).await;
+    until_equal(1.0, async || sum("koios_sd_leads").await).await;
     server.response.lock().0 = 500;
     let warning = "keeps its last targets from `puppetdb_sd_configs`";
     until_equal(true, async || Ok(apis[0].get("/api/v1/targets", &[]).await?.1.contains(warning))).await;

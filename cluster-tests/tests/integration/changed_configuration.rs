@@ -224,13 +224,11 @@ async fn steps(api: &Api, query: &str, start: f64, end: f64) -> Result<Vec<Vec<f
     Ok(data["result"].as_array().into_iter().flatten().map(values).collect())
 }
 
-fn random_version(random: &mut QueryRng) -> Version {
-    Version {
-        team: random.below(3),
-        path: random.below(2),
-        has_extra_target: random.below(2) == 0,
-        has_extra_rule: random.below(2) == 0,
-    }
+/// A target that gets both other labels and another URL is another target, so only one of them changes.
+fn random_version(old: Version, random: &mut QueryRng) -> Version {
+    let (team, path) =
+        if random.below(3) == 0 { (old.team, 1 - old.path) } else { (random.below(3), old.path) };
+    Version { team, path, has_extra_target: random.below(2) == 0, has_extra_rule: random.below(2) == 0 }
 }
 
 async fn run(seed: u64, with_files: usize, has_secret: bool) {
@@ -272,7 +270,7 @@ async fn run(seed: u64, with_files: usize, has_secret: bool) {
         let old = versions[step];
         let new = match cluster.random.below(4) {
             0 if step > 0 => versions[step - 1],
-            _ => random_version(&mut cluster.random),
+            _ => random_version(old, &mut cluster.random),
         };
         println!("seed {seed}, at {:.1}: {new:?}", now());
         cluster.check_plan(old, new);

@@ -1,4 +1,4 @@
-//! HTTP service discovery: the server gets one request per zone and refresh interval, and no problem with it loses
+//! HTTP service discovery: the server gets one request per refresh interval, and no problem with it loses
 //! targets.
 
 use std::net::SocketAddr;
@@ -131,7 +131,7 @@ async fn metric(api: &Api, name: &str) -> Result<f64, String> {
     line.and_then(|l| l.rsplit(' ').next()?.parse().ok()).ok_or_else(|| format!("no {name}"))
 }
 
-/// Number of the node that polls the server for the zone.
+/// Number of the node that polls the server.
 async fn leader(nodes: &[&Node]) -> Result<usize, String> {
     let mut leaders = Vec::new();
     for (i, n) in nodes.iter().enumerate() {
@@ -143,7 +143,7 @@ async fn leader(nodes: &[&Node]) -> Result<usize, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_is_asked_once_a_zone_and_no_error_of_it_costs_a_target() {
+async fn a_source_is_asked_once_for_all_zones_and_no_error_of_it_costs_a_target() {
     let root = scratch();
     let mut exporters = Vec::new();
     for i in 0..TARGETS {
@@ -156,7 +156,9 @@ async fn a_source_is_asked_once_a_zone_and_no_error_of_it_costs_a_target() {
     let config = root.path().join("prometheus.yml");
     write_config(&config, server.addr);
     let first = NodeSpec::new("a", root.path()).config(&config);
-    let join = |name: &str| NodeSpec::new(name, root.path()).config(&config).join(&first);
+    let join = |name: &str| {
+        NodeSpec::new(name, root.path()).config(&config).arg(format!("--zone={name}")).join(&first)
+    };
     let mut nodes = vec![first.start(), join("b").start(), join("c").start()];
     for n in &nodes {
         let api = n.api();
@@ -187,8 +189,10 @@ async fn a_source_is_asked_once_a_zone_and_no_error_of_it_costs_a_target() {
     server.tell(200, "application/json", "[{\"targets\": [\"a:");
     server.asked(2).await;
     until_targets(&all, TARGETS as u64).await;
-    let leads = until("one leads", TIMEOUT, || leader(&all)).await;
-    let failures = metric(&all[leads].api(), "prometheus_sd_refresh_failures_total").await.expect("metrics");
+    let mut failures = 0.0;
+    for node in &all {
+        failures += metric(&node.api(), "prometheus_sd_refresh_failures_total").await.expect("metrics");
+    }
     assert!(failures >= 5.0, "{failures} failures");
 
     // An empty list is an answer.

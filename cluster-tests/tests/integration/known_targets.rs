@@ -24,7 +24,7 @@ fn write_config(path: &Path, exporter: SocketAddr, jobs: &[(&str, u8)]) {
     for (job, version) in jobs {
         text += &format!("- job_name: {job}\n  static_configs:\n");
         for shop in 0..SHOPS {
-            let labels = format!("{{shop: '{shop}', version: '{version}'}}");
+            let labels = format!("{{instance: shop-{shop}, shop: '{shop}', version: '{version}'}}");
             text += &format!("  - {{targets: ['{exporter}'], labels: {labels}}}\n");
         }
     }

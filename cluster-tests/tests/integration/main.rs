@@ -47,6 +47,7 @@ mod hostile_queries;
 mod hostile_targets;
 mod http_api;
 mod installations;
+mod job_versions;
 mod joining;
 mod journey;
 mod known_targets;

@@ -26,7 +26,7 @@ const ALWAYS: &str = "active-queries active-query-tracker alert-sender audit-fol
     load-recorder membership memory missed-deletions node-removal operator-rules peer-books peer-checks peer-sidecars query-cache-expiry query-log \
     remote-write-log rule-assigner rules scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \
     series-retention settings-follower snapshots store traces uploader wal-sync \
-    deletions loopback_claims metric_usage stored_rules";
+    deletions loopback_claims metric_usage stored_rules versions";
 
 fn assert_all_panicked(panicked: &BTreeSet<String>, names: &[&str]) {
     let missing = Vec::from_iter(

@@ -57,6 +57,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("notifier", 3, &[]),
     ("traces", 3, &[]),
     ("placement", 4, &[]),
+    ("versions", 4, &[]),
     ("peer-calls", 4, &[]),
     ("metric-usage", 4, &[]),
     ("documents", 5, &[]),

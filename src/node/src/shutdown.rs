@@ -74,7 +74,7 @@ impl DrainContext {
         let alone = view.peers().all(|m| m.has_left());
         let news = if alone { Duration::ZERO } else { self.gossip_interval * 2 };
         run_step("tell peers", STEP_TIMEOUT, self.announce(NodeState::Draining, news)).await;
-        run_step("stop scraping", STEP_TIMEOUT, self.stop_scraping()).await;
+        run_step("stop scraping", 3 * STEP_TIMEOUT, self.stop_scraping()).await;
         run_step("send the waiting samples", CUT_TIMEOUT, self.queues.stop().map(Ok)).await;
         if self.departure.keeps_head().await {
             tracing::info!("the head stays on the disk for the restart; other nodes have its samples");
@@ -108,7 +108,12 @@ impl DrainContext {
     }
 
     async fn stop_scraping(&self) -> StepResult {
-        let ending_series = self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await?;
+        let ending_series = loop {
+            match self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await? {
+                Some(ending_series) => break ending_series,
+                None => tokio::time::sleep(self.gossip_interval / 2).await,
+            }
+        };
         // Without its staleness markers, a series would count beside its successor.
         if tokio::time::timeout(STEP_TIMEOUT / 2, ending_series.closed()).await.is_err() {
             tracing::warn!(

@@ -205,6 +205,7 @@ impl RunningNode {
             frontend,
             registry: &registry,
             documents,
+            registers: &documents.follow_peers(),
         };
         let writes = WritePath::start(wiring);
         let rules = RuleComponents::start(wiring, writes.distributor.clone());

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use koios_config::ScrapeConfig;
 use koios_placement::loopback_claims::Machines;
-use koios_scrape::{TargetCache, TargetSet};
-use koios_targets::job_versions::{JobChanges, VersionedJob};
+use koios_scrape::TargetCache;
+use koios_targets::job_versions::{JobVersions, VersionedJob, found_job};
 use koios_targets::loopback_targets::{LoopbackTargets, LoopbackUses};
 use koios_targets::scrape_metrics::SCRAPE;
 use koios_targets::sources::job_sources::{DiscoveredGroups, JobSources};
+use koios_versions::JobTimes;
 
 use super::discovery::DiscoverySetup;
 use super::pool::{self, ScrapePool, SetJobTargets};
@@ -18,13 +19,6 @@ use crate::actix_ext::{Mailbox, Supervisor};
 /// How long a changed job goes on as it was while a new source has not answered, so that no series ends meanwhile.
 const PENDING_NS: u64 = 15_000_000_000;
 
-/// The targets of a job, with the settings by which they were found.
-struct FoundTargets {
-    config: Arc<ScrapeConfig>,
-    set: Arc<TargetSet>,
-    version: VersionedJob,
-}
-
 pub(super) struct DiscoveredJob {
     pub sources: JobSources,
     pub mailbox: Mailbox<ScrapePool>,
@@ -32,9 +26,9 @@ pub(super) struct DiscoveredJob {
     cache: TargetCache,
     /// The groups of `found`, unless the job has changed since.
     groups: Option<DiscoveredGroups>,
-    found: Option<FoundTargets>,
-    /// What the pool got with `found`, and how often it had been restarted then.
-    posted: Option<(Arc<JobChanges>, u64)>,
+    found: Option<VersionedJob>,
+    /// What the pool got with `found`, whether the node was idle, and how often the pool had been restarted then.
+    posted: Option<(Option<Arc<JobTimes>>, bool, u64)>,
     pending_until_ns: u64,
     /// Hashes of the targets that the pool got last.
     pub keys: Vec<u64>,
@@ -107,30 +101,31 @@ impl DiscoveredJob {
         let invalid =
             set.errors.first().map(|(labels, e)| format!("{labels}: {e} (1 of {})", set.errors.len()));
         koios_telemetry::log_state!(invalid, "invalid target, skipped", job = name);
-        let version = VersionedJob::new(config, self.sources.lists_digest(), &set.active);
-        self.found = Some(FoundTargets { config: config.clone(), set: Arc::new(set), version });
+        let machine = pool.peers.gossip.view().local_member().map(|me| me.record.rpc.ip());
+        let found = found_job(config, self.sources.file_groups().as_ref(), &set.active, machine).into();
+        self.found = Some(VersionedJob { config: config.clone(), set: Arc::new(set), found });
         self.posted = None;
     }
 
     /// `None` for a job that is leaving.
     pub fn version(&self) -> Option<&VersionedJob> {
-        if self.is_leaving { None } else { self.found.as_ref().map(|found| &found.version) }
+        if self.is_leaving { None } else { self.found.as_ref() }
     }
 
-    /// Sends the targets to the pool if they or their `changes` are new to it. Returns whether they were sent.
-    pub fn post(&mut self, changes: JobChanges) -> bool {
-        let posted = (Arc::new(changes), self.supervisor.restarts());
+    /// Sends the targets to the pool if they or their times are new to it. Returns whether they were sent.
+    pub fn post(&mut self, versions: &JobVersions, is_idle: bool) -> bool {
+        let Some(job) = &self.found else { return false };
+        let posted = (versions.times(job.found.register), is_idle, self.supervisor.restarts());
         if self.posted.as_ref() == Some(&posted) {
             return false;
         }
-        let Some(found) = &self.found else { return false };
-        let mut set = found.set.clone();
-        let changes = posted.0.clone();
-        if !changes.ends.is_empty() {
-            Arc::make_mut(&mut set).active.retain(|target| !changes.ends.contains_key(&target.key));
+        let (mut set, times) = (job.set.clone(), posted.0.clone().unwrap_or_default());
+        if !times.left_out.is_empty() {
+            Arc::make_mut(&mut set).active.retain(|target| !times.left_out.contains(&target.key));
         }
         let keys = set.active.iter().map(|target| target.key).collect();
-        let is_sent = self.mailbox.send(SetJobTargets { config: found.config.clone(), set, changes }).is_ok();
+        let is_sent =
+            self.mailbox.send(SetJobTargets { config: job.config.clone(), set, times, is_idle }).is_ok();
         if is_sent {
             self.keys = keys;
             self.posted = Some(posted);

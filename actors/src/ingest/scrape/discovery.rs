@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
+use actix::{Actor, ActorFutureExt, ArbiterHandle, AsyncContext, Context, Handler, Message, WrapFuture};
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_cluster::{ClusterView, NodeProblems, Problem};
 use koios_config::{GlobalConfig, ScrapeConfig};
@@ -22,7 +22,6 @@ use koios_ruler::alertmanager_discovery::AlertmanagerDiscovery;
 use koios_runtime::until_tick;
 use koios_scrape::group_list;
 use koios_targets::failing_scrapes::FailingScrapes;
-use koios_targets::job_versions::JobVersions;
 use koios_targets::loopback_targets::{self, LoopbackTargets};
 use koios_targets::scrape_jobs::{ScrapeJobs, own_group};
 use koios_targets::scrape_metrics::{NOTIFY, SCRAPE};
@@ -61,8 +60,6 @@ pub struct DiscoverySetup {
     pub notifier: Arc<Notifier>,
     /// Gets the failures of sources, for `/cluster`.
     pub problems: Arc<NodeProblems>,
-    /// Decides which targets give way to other versions of their job.
-    pub versions: Arc<Mutex<JobVersions>>,
     /// Decides which loopback targets this node scrapes.
     pub loopback: LoopbackTargets,
 }
@@ -145,7 +142,7 @@ impl Discovery {
         has_changed
     }
 
-    fn poll(&mut self, has_new_config: bool) {
+    fn poll(&mut self, has_new_config: bool, ctx: &mut Context<Self>) {
         if self.stopped {
             return;
         }
@@ -158,7 +155,7 @@ impl Discovery {
         let mut warnings = self.operator.iter().flat_map(OperatorObjects::failures).collect();
         self.setup.sources.poll();
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.peers);
-        let mut changed = self.end_jobs();
+        let has_lost_jobs = self.end_jobs();
         self.alertmanagers.poll(&mut warnings);
         let (members, now_ms) = (self.setup.pool.peers.gossip.view(), self.setup.pool.clock.now_ms());
         let machines = self.setup.loopback.machines(&members, jobs.is_followed, now_ms);
@@ -173,19 +170,27 @@ impl Discovery {
             }
             job.take_groups(found, &self.setup.pool, &self.setup.loopback, machines.as_ref());
         }
-        let versions = self.jobs.iter().map(|(name, job)| (name.as_str(), job.version())).collect();
-        let changes = self.setup.versions.lock().update(
-            &versions,
-            &self.setup.problems,
-            self.setup.pool.clock.now_ms(),
-        );
-        for (job, changes) in self.jobs.values_mut().zip(changes) {
-            changed |= job.post(changes);
-        }
+        self.post(has_lost_jobs, ctx);
         self.setup.loopback.publish(self.jobs.values().map(|job| &job.loopback), now_ms);
         self.report_peers(&members);
         self.report(warnings);
-        if changed {
+    }
+
+    /// Gives the pools the targets that no other version has taken the place of, and tells the peers which these are.
+    fn post(&mut self, has_lost_jobs: bool, ctx: &mut Context<Self>) {
+        let (versions, is_followed) = (&self.setup.pool.versions, self.setup.applied.lock().is_followed);
+        for request in versions
+            .update(&Vec::from_iter(self.jobs.values().filter_map(DiscoveredJob::version)), is_followed)
+        {
+            // The time until a change takes effect is too short to wait for the next poll.
+            ctx.spawn(request.into_actor(self).map(|has_arrived, me, ctx| {
+                if has_arrived.unwrap_or_default() && !me.stopped {
+                    me.post(false, ctx);
+                }
+            }));
+        }
+        let is_idle = versions.is_idle();
+        if self.jobs.values_mut().fold(has_lost_jobs, |changed, job| job.post(versions, is_idle) | changed) {
             let keys: TargetKeys = self.jobs.values().flat_map(|job| job.keys.iter().copied()).collect();
             self.setup.knowledge.set_own(keys);
         }
@@ -242,14 +247,14 @@ impl Actor for Discovery {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.poll(true);
+        self.poll(true, ctx);
         again(ctx);
     }
 }
 
 fn again(ctx: &mut Context<Discovery>) {
     ctx.run_later(until_tick(CHECK_INTERVAL), |me, ctx| {
-        me.poll(false);
+        me.poll(false, ctx);
         again(ctx);
     });
 }
@@ -262,29 +267,36 @@ pub struct ApplyConfig(pub ScrapeJobs);
 impl Handler<BoundedMessage<ApplyConfig>> for Discovery {
     type Result = ();
 
-    fn handle(&mut self, m: BoundedMessage<ApplyConfig>, _: &mut Context<Self>) {
+    fn handle(&mut self, m: BoundedMessage<ApplyConfig>, ctx: &mut Context<Self>) {
         *self.setup.applied.lock() = m.body.0;
-        self.poll(true);
+        self.poll(true, ctx);
     }
 }
 
 /// Stops all scraping on this node; other nodes take over the targets.
 ///
-/// Returns `PoolSetup::ending_series`.
+/// Returns `PoolSetup::ending_series`. Does nothing and returns `None` while this node is the last with a version in force, and the
+/// others have not begun theirs. That takes some seconds.
 #[derive(Message)]
-#[rtype(result = "Arc<watch::Sender<()>>")]
+#[rtype(result = "Option<Arc<watch::Sender<()>>>")]
 pub struct StopAllJobs;
 
 impl Handler<BoundedMessage<StopAllJobs>> for Discovery {
-    type Result = Arc<watch::Sender<()>>;
+    type Result = Option<Arc<watch::Sender<()>>>;
 
-    fn handle(&mut self, _: BoundedMessage<StopAllJobs>, _: &mut Context<Self>) -> Self::Result {
+    fn handle(&mut self, _: BoundedMessage<StopAllJobs>, ctx: &mut Context<Self>) -> Self::Result {
+        if !self.stopped {
+            self.post(false, ctx);
+        }
+        if self.setup.pool.versions.is_awaited() {
+            return None;
+        }
         self.stopped = true;
         for job in self.jobs.values() {
             let _ = job
                 .mailbox
                 .send(StopPool { mark_stale: false, _pending: self.setup.pool.ending_series.subscribe() });
         }
-        self.setup.pool.ending_series.clone()
+        Some(self.setup.pool.ending_series.clone())
     }
 }

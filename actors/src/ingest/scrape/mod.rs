@@ -6,7 +6,6 @@
 
 mod discovered_job;
 pub mod discovery;
-mod ending_loops;
 pub mod pool;
 pub mod pool_setup;
 mod scrape_loop;

@@ -4,7 +4,7 @@
 //! the member list that assigns targets to nodes. The pure type `koios_placement::ScrapeHandover` decides which
 //! targets this node holds. It also runs scrapers for targets whose scrapes come here while a holder is away.
 //! If a target disappears from service discovery, its
-//! scraper stops with stale markers, unless other nodes still know the target. If another node takes over a
+//! series end (`EndingScrapers`), unless other nodes still know the target. If another node takes over a
 //! slot, the scraper continues with its last configuration until that node reports its first stored scrape
 //! (`handover_notices`), and then is a substitute until it gets no more scrapes. Bound: 16 messages. After a panic the scrapers
 //! are gone too, and discovery sends the job again.
@@ -28,9 +28,8 @@ use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use koios_targets::failure_log::FailureLog;
 use koios_targets::handover_notices::{Covered, CoveredSlots, HandoverNotice, SLOTS_PER_MESSAGE};
 use koios_targets::job_targets::JobTargets;
-use koios_targets::job_versions::JobChanges;
+use koios_versions::{EndingScrapers, JobTimes, Scraper as _};
 
-use super::ending_loops::EndingLoops;
 use super::pool_setup::PoolSetup;
 use super::scrape_loop::ScrapeLoop;
 use super::scraper::JobContext;
@@ -39,8 +38,6 @@ use crate::actix_ext::{BoundedMessage, ExitGuard};
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;
 const FOLLOW: Duration = Duration::from_millis(500);
-/// A change that begins later than this was made under a clock that was ahead, milliseconds.
-const BEGINNING_MS_MAX: i64 = 600_000;
 
 /// The actor that decides which targets of one job this node scrapes, and runs their scrapers.
 pub struct ScrapePool {
@@ -48,10 +45,10 @@ pub struct ScrapePool {
     setup: Arc<PoolSetup>,
     job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
     loops: BTreeMap<u64, ScrapeLoop>,
-    ending: EndingLoops,
-    changes: Arc<JobChanges>,
-    /// When running scrapers take new settings, if there are any. Unix milliseconds.
-    settings_due_ms: Option<i64>,
+    ending: EndingScrapers<ScrapeLoop>,
+    times: Arc<JobTimes>,
+    /// Whether no target begins yet.
+    is_idle: bool,
     handover: ScrapeHandover,
     /// The ring hash, known targets and assignments that the last decision was based on.
     ring_hash: Option<u64>,
@@ -76,9 +73,9 @@ impl ScrapePool {
             setup: Arc::new(setup),
             job: None,
             loops: BTreeMap::new(),
-            ending: EndingLoops::default(),
-            changes: Arc::default(),
-            settings_due_ms: None,
+            ending: EndingScrapers::default(),
+            times: Arc::default(),
+            is_idle: true,
             handover: ScrapeHandover::default(),
             ring_hash: None,
             checked_view: None,
@@ -94,8 +91,12 @@ impl ScrapePool {
         let Some((_, runtime, set)) = self.job.clone() else { return };
         let view = self.setup.views.borrow().clone();
         (self.ring_hash, self.known) = (Some(view.ring_hash()), view.known.clone());
-        let is_of_new_version = self.changes.is_new_version;
-        let held = |t: &Target| HandoverTarget { key: t.key, interval_ms: t.interval_ms, is_of_new_version };
+        let times = self.times.clone();
+        let held = |t: &Target| HandoverTarget {
+            key: t.key,
+            interval_ms: t.interval_ms,
+            is_of_new_version: times.begins.contains_key(&t.key),
+        };
         let wanted = Vec::from_iter(set.active.iter().map(held));
         let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
         let now_ns = self.setup.clock.mono_ns();
@@ -103,16 +104,6 @@ impl ScrapePool {
         let steps =
             self.handover.update_with_assignments(now_ns, &view, self.setup.replicas, &wanted, &self.moves);
         let now_ms = self.setup.clock.now_ms();
-        if self.settings_due_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
-            for (key, l) in &mut self.loops {
-                // Service discovery can change interval, timeout and histogram options of a target too.
-                let has_changed =
-                    |target: &&&Target| !Arc::ptr_eq(&l.job, &runtime) || ***target != *l.target;
-                if let Some(&target) = targets.get(key).filter(has_changed) {
-                    l.reconfigure(&runtime, target);
-                }
-            }
-        }
         for step in &steps {
             if let HandoverAction::Start { key, slot } = *step {
                 let start = || {
@@ -126,28 +117,47 @@ impl ScrapePool {
         self.stop_and_notify(steps);
         self.all_moves = self.setup.scrape_load.all_moves();
         self.members = view.members.len();
-        let begins_ms = self.begins_ms();
-        for (&key, l) in self.loops.iter_mut().filter(|(_, l)| !l.slots.is_empty()) {
+        for (&key, l) in &mut self.loops {
+            l.active.is_contested.store(times.contested.contains(&key), Ordering::Relaxed);
+            if l.slots.is_empty() {
+                continue;
+            }
             let target = held(&l.target);
             let is_known = targets.contains_key(&key);
             let nodes = TargetNodes::new(&view, target, is_known, self.setup.replicas, &self.all_moves);
             // A later change does not put off a target that is waiting for an earlier one.
-            l.begins_ms = l.begins_ms.min(begins_ms);
-            let first = if l.last_stored() == i64::MIN { l.begins_ms.saturating_add(1) } else { i64::MIN };
-            l.shared.turns.lock().limit_times(first..=i64::MAX);
+            l.begins_ms = l.begins_ms.min(begins_ms(&times, self.is_idle, key));
+            l.limit_times(i64::MAX);
             l.shared.schedule(&l.target, nodes, now_ms);
         }
         self.publish();
     }
 
-    fn begins_ms(&self) -> i64 {
-        let latest_ms = self.setup.clock.now_ms().saturating_add(BEGINNING_MS_MAX);
-        match self.changes.begins_ms {
-            // Not known yet.
-            i64::MAX => i64::MAX,
-            begins_ms if begins_ms > latest_ms => 0,
-            begins_ms => begins_ms,
+    /// Gives scrapers the new settings whose time has come. Returns whether there were any.
+    fn take_due_settings(&mut self, now_ms: i64) -> bool {
+        self.loops
+            .values_mut()
+            .chain(self.ending.scrapers_mut())
+            .fold(false, |any, l| l.take_due_settings(now_ms) | any)
+    }
+
+    /// Takes back the scrapers of targets that have returned, and returns their keys. They have no slots yet.
+    fn resume(&mut self, set: &TargetSet, now_ms: i64) -> Vec<u64> {
+        let mut resumed = Vec::new();
+        for key in set
+            .active
+            .iter()
+            .map(|target| target.key)
+            .take_while(|_| !self.ending.is_empty())
+            .collect::<Vec<_>>()
+        {
+            if let Some(mut l) = self.ending.resume(key, self.times.begins.get(&key).copied(), now_ms) {
+                l.slots.clear();
+                self.loops.insert(key, l);
+                resumed.push(key);
+            }
         }
+        resumed
     }
 
     /// Starts all scrapers anew if the clock was set back. They would wait for the time of their last scrape.
@@ -206,7 +216,7 @@ impl ScrapePool {
                         continue;
                     }
                     if mark_stale {
-                        entry.remove().end_series(None);
+                        self.ending.add_vanished(entry.remove(), self.setup.clock.now_ms());
                     } else {
                         // Its last page may be the only one that outlives the other holder.
                         entry.get().shared.unschedule();
@@ -276,7 +286,7 @@ impl ScrapePool {
             list.push(l.active.clone());
         }
         let external_host = self.setup.external_host.clone();
-        let ending = self.ending.loops().map(|l| l.active.clone()).collect();
+        let ending = self.ending.scrapers().map(|l| l.active.clone()).collect();
         self.setup.target_registry.set_job(JobTargets {
             config,
             active,
@@ -296,6 +306,11 @@ impl Actor for ScrapePool {
     }
 }
 
+/// The time after which a target is scraped, or has its new settings.
+fn begins_ms(times: &JobTimes, is_idle: bool, key: u64) -> i64 {
+    if is_idle { i64::MAX } else { times.begins.get(&key).copied().unwrap_or(i64::MIN) }
+}
+
 fn follow(ctx: &mut Context<ScrapePool>) {
     ctx.run_later(until_tick(FOLLOW), |me, ctx| {
         me.follow_clock();
@@ -303,7 +318,8 @@ fn follow(ctx: &mut Context<ScrapePool>) {
         let now_ms = me.setup.clock.now_ms();
         let has_stopped_one = me.apply_handover() | me.ending.end_due(now_ms);
         me.substitute();
-        if me.is_outdated() || me.settings_due_ms.is_some_and(|due_ms| due_ms <= now_ms) {
+        // Another interval needs another schedule.
+        if me.take_due_settings(now_ms) | me.is_outdated() {
             me.reconcile();
         } else if has_stopped_one {
             me.publish();
@@ -321,14 +337,16 @@ pub struct SetJobTargets {
     /// Targets found by service discovery, without those that give way.
     pub set: Arc<TargetSet>,
     /// When targets begin and end.
-    pub changes: Arc<JobChanges>,
+    pub times: Arc<JobTimes>,
+    /// Whether no target begins yet.
+    pub is_idle: bool,
 }
 
 impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<SetJobTargets>, _: &mut Context<Self>) {
-        let SetJobTargets { config, set, changes } = m.body;
+        let SetJobTargets { config, set, times, is_idle } = m.body;
         let config = self.setup.with_features(config);
         let runtime = match &self.job {
             Some((old, runtime, _)) if **old == *config && runtime.refused == set.limit_error => {
@@ -346,15 +364,24 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
                 Arc::new(JobContext { fetcher, builds_clients, settings, refused, failure_log })
             }
         };
-        for key in self.ending.update(&changes.ends, &mut self.loops) {
+        let now_ms = self.setup.clock.now_ms();
+        (self.times, self.is_idle) = (times, is_idle);
+        let resumed = self.resume(&set, now_ms);
+        for key in self.ending.update(&self.times.ends, &mut self.loops, now_ms) {
             self.handover.forget(key);
         }
-        self.ending.end_due(self.setup.clock.now_ms());
-        self.changes = changes;
-        self.settings_due_ms = Some(self.settings_due_ms.unwrap_or(i64::MAX).min(self.begins_ms()));
+        self.ending.end_due(now_ms);
+        for target in set.active.iter().filter(|_| !is_idle) {
+            if let Some(l) = self.loops.get_mut(&target.key) {
+                l.plan_settings(begins_ms(&self.times, is_idle, target.key), &runtime, target);
+            }
+        }
+        self.take_due_settings(now_ms);
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();
+        let substitutes = resumed.iter().filter_map(|key| self.loops.get(key)).filter(|l| l.slots.is_empty());
+        substitutes.for_each(|l| l.unschedule());
     }
 }
 
@@ -374,7 +401,7 @@ impl Handler<BoundedMessage<StopPool>> for ScrapePool {
     fn handle(&mut self, m: BoundedMessage<StopPool>, _: &mut Context<Self>) {
         for l in std::mem::take(&mut self.loops).into_values() {
             if m.body.mark_stale && !l.slots.is_empty() {
-                l.end_series(None);
+                self.ending.add_vanished(l, self.setup.clock.now_ms());
             }
         }
         self.ending.end_due(i64::MAX);

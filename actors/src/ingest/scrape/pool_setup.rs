@@ -9,6 +9,7 @@ use koios_heads::ShardWriter;
 use koios_model::Clock;
 use koios_scrape::fetcher::DirectFetch;
 use koios_targets::first_scrapes::FirstScrapes;
+use koios_targets::job_versions::JobVersions;
 use koios_targets::scrape_exchange::ScrapeExchange;
 use koios_targets::scrape_writer::WriterSetup;
 use koios_targets::{HandoverNotices, PeerNotifier, ScrapeLoad, TargetRegistry};
@@ -32,6 +33,8 @@ pub struct PoolSetup {
     pub router: ShardRouter,
     /// Passes scrapes between nodes.
     pub exchange: Arc<ScrapeExchange>,
+    /// Decides which targets give way to others.
+    pub versions: Arc<JobVersions>,
     /// Stores the samples.
     pub writer: Arc<WriterSetup>,
     /// Pages are charged to it when they grow.

@@ -1,6 +1,6 @@
 //! What a pool keeps of each of its scrapers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,8 +8,8 @@ use koios_model::ReplicaSlot;
 use koios_placement::scrape_handover::overlap_ms;
 use koios_scrape::Target;
 use koios_targets::job_targets::ActiveTarget;
-use koios_targets::job_versions::TargetEnd;
 use koios_targets::scrape_exchange::SharedTurns;
+use koios_versions::{Scraper as _, TargetEnd};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::pool_setup::PoolSetup;
@@ -26,6 +26,8 @@ pub(super) struct ScrapeLoop {
     pub slots: BTreeSet<ReplicaSlot>,
     /// It asks the target only after this time, Unix milliseconds.
     pub begins_ms: i64,
+    /// The settings that it gets later, each with the time after which they hold. Bound: the changes of one interval and 5 s.
+    planned: VecDeque<(i64, Reconfigure)>,
     /// The last value of `active.stored` that `take_stored` has returned, and when; monotonic nanoseconds.
     known_stored: i64,
     stored_ns: u64,
@@ -62,6 +64,7 @@ impl ScrapeLoop {
             shared,
             slots: BTreeSet::new(),
             begins_ms: i64::MAX,
+            planned: VecDeque::new(),
             known_stored: i64::MIN,
             stored_ns: pool.clock.mono_ns(),
             mailbox,
@@ -70,11 +73,30 @@ impl ScrapeLoop {
         }
     }
 
-    pub fn reconfigure(&mut self, job: &Arc<JobContext>, target: &Target) {
-        self.job = job.clone();
-        self.target = Arc::new(target.clone());
-        self.active.status.lock().reconfigure(target);
-        let _ = self.mailbox.send(Reconfigure { job: job.clone(), target: self.target.clone() });
+    /// Notes the settings for the scrapes after `begin_ms`. Service discovery can change some of a target too.
+    pub fn plan_settings(&mut self, begin_ms: i64, job: &Arc<JobContext>, target: &Target) {
+        self.planned.retain(|(from_ms, _)| *from_ms < begin_ms);
+        let last =
+            self.planned.back().map_or((&self.job, &self.target), |(_, last)| (&last.job, &last.target));
+        if !Arc::ptr_eq(last.0, job) || **last.1 != *target {
+            self.planned
+                .push_back((begin_ms, Reconfigure { job: job.clone(), target: Arc::new(target.clone()) }));
+        }
+    }
+
+    /// Takes planned settings right after the last scrape with the old ones, because the next may be due before the next call.
+    /// Returns whether there were any.
+    pub fn take_due_settings(&mut self, now_ms: i64) -> bool {
+        let (interval_ms, last_ms) = (self.target.interval_ms, self.last_stored());
+        let is_due = |(begin_ms, next): &mut (i64, Reconfigure)| {
+            *begin_ms <= now_ms
+                || (next.target.interval_ms == interval_ms && last_ms.saturating_add(interval_ms) > *begin_ms)
+        };
+        let Some((_, settings)) = self.planned.pop_front_if(is_due) else { return false };
+        (self.job, self.target) = (settings.job.clone(), settings.target.clone());
+        self.active.status.lock().reconfigure(&self.target);
+        let _ = self.mailbox.send(settings);
+        true
     }
 
     /// The scheduled time of the last scrape that was stored, if there is a new one.
@@ -88,11 +110,6 @@ impl ScrapeLoop {
         Some(stored)
     }
 
-    /// The scheduled time of the last scrape that was stored; `i64::MIN` before the first.
-    pub fn last_stored(&self) -> i64 {
-        self.active.stored.load(Ordering::Acquire)
-    }
-
     /// Whether it is a substitute that gets no scrapes any more.
     pub fn is_unused(&self, now_ns: u64) -> bool {
         let idle_ms = now_ns.saturating_sub(self.stored_ns) / 1_000_000;
@@ -104,9 +121,29 @@ impl ScrapeLoop {
         let samples = u32::try_from(self.active.samples.load(Ordering::Relaxed)).ok()?;
         Some(f64::from(samples) * 1000.0 / self.target.interval_ms.max(1) as f64)
     }
+}
 
-    /// Stops the scraper with stale markers.
-    pub fn end_series(self, end: Option<TargetEnd>) {
+impl koios_versions::Scraper for ScrapeLoop {
+    fn schedule(&self) -> (u64, i64) {
+        (self.target.key, self.target.interval_ms)
+    }
+
+    fn last_stored(&self) -> i64 {
+        self.active.stored.load(Ordering::Acquire)
+    }
+
+    fn limit_times(&self, last_ms: i64) {
+        // One that has stored a scrape has begun, whatever this node has decided.
+        let first_ms =
+            if self.last_stored() == i64::MIN { self.begins_ms.saturating_add(1) } else { i64::MIN };
+        self.shared.turns.lock().limit_times(first_ms..=last_ms);
+    }
+
+    fn unschedule(&self) {
+        self.shared.unschedule();
+    }
+
+    fn end_series(self, end: TargetEnd) {
         self.shared.stop();
         if self.mailbox.send(EndSeries(end, self.pool.ending_series.subscribe())).is_err() {
             tracing::debug!(url = %self.target.url, "scraper had already stopped");

@@ -5,6 +5,7 @@ use koios_metric_usage::{RESOLUTION_MS, UsageRecord};
 use koios_placement::loopback_claims::LoopbackClaims;
 use koios_placement::{DeletionLog, KnownDeletion};
 use koios_rules::stored_rules::StoredRules;
+use koios_versions::Registers;
 use serde_json::json;
 
 use crate::rng::Rng;
@@ -43,6 +44,13 @@ impl Changing for LoopbackClaims {
         let (host, since_ms) = (rng.below(3), now_ms - rng.pick(&[0, 0, DAY_MS]));
         let claim = json!({"since_ms": since_ms, "node": format!("n{host}"), "ip": format!("10.0.0.{host}")});
         [(rng.below(8), serde_json::from_value(claim).expect("BUG: an invalid claim"))].into()
+    }
+}
+
+impl Changing for Registers {
+    fn change(&self, rng: &mut Rng, now_ms: i64) -> Self::Shared {
+        // More digests than a register keeps.
+        [(rng.below(2), vec![(now_ms - rng.pick(&[0, 0, 1, DAY_MS]), rng.below(20))])].into()
     }
 }
 

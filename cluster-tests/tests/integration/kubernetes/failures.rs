@@ -1,4 +1,4 @@
-//! One node of each zone watches, and no failure of a watch, the API server or that node loses a target.
+//! One node watches, and no failure of a watch, the API server or that node loses a target.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -83,18 +83,17 @@ async fn a_cut_watch_goes_on_and_an_expired_one_lists_again() {
 }
 
 #[tokio::test]
-async fn one_node_of_a_zone_watches_and_another_takes_over() {
+async fn one_node_of_all_zones_watches_and_another_takes_over() {
     let (dir, server, target) = (scratch(), ApiServer::start().await, HttpRecorder::start(200, "").await);
-    let mut nodes = start(dir.path(), &server, &target, &["a", "a", "a", "b"]).await;
+    let mut nodes = start(dir.path(), &server, &target, &["a", "b", "c"]).await;
     add_pods(&server, 0..3);
     until_discovered(&nodes, 3).await;
-    until_equal(2, async || Ok(server.state.lock().watches)).await;
-    let first =
-        koios_cluster_tests::until("one leader", Duration::from_secs(120), || leader(&nodes[..3])).await;
+    until_equal(1, async || Ok(server.state.lock().watches)).await;
+    let first = koios_cluster_tests::until("one leader", Duration::from_secs(120), || leader(&nodes)).await;
     nodes.remove(first).kill();
     server.state.lock().delete("pods", "shop", "p00001");
     until_discovered(&nodes, 2).await;
-    until_equal(2, async || Ok(server.state.lock().watches)).await;
+    until_equal(1, async || Ok(server.state.lock().watches)).await;
     add_pods(&server, 3..6);
     until_discovered(&nodes, 5).await;
 }

@@ -12,7 +12,7 @@ use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::driver::{Driver, Environment, Fetch, Sources};
+use crate::driver::{Driver, Environment, Fetch, Pace, Sources};
 
 /// The `Environment` of a running node.
 pub struct NodeEnvironment {
@@ -96,6 +96,12 @@ impl Documents {
         self.caught_up.lock().push(driver.caught_up());
         self.tasks.supervise(D::REPORT, (driver.clone(), self.has_joined.subscribe()), run);
         driver
+    }
+
+    /// `follow` for a document that begins as it was saved, is needed at the start, and has no copy in the bucket.
+    pub fn follow_peers<D: Document>(&self) -> Arc<Driver<D>> {
+        let saved = DocumentCell::new(self.read().unwrap_or_default());
+        self.follow(saved.into(), Sources { peers: Pace::Prompt, mirror: None })
     }
 
     /// Reads the other copies from now on. Returns when each document has what they had, as far as they answer.

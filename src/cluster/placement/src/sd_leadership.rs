@@ -1,8 +1,8 @@
 //! Decides which node polls a service discovery source; the others get the targets from that node. Pure logic without
 //! I/O.
 //!
-//! The leader is the best by rendezvous hashing over the source's key, of the ready nodes of a zone that scrape. It
-//! polls the source once per refresh interval. The other nodes poll the leader, more often, because an unchanged list
+//! The leader is the best by rendezvous hashing over the source's key, of the ready nodes that scrape and have that source.
+//! It polls the source once per refresh interval. The other nodes poll the leader, more often, because an unchanged list
 //! costs nothing there. A node that has not reached the leader for a refresh interval and `SLACK_NS` polls the source
 //! itself; one that has never received a list does so after `SLACK_NS`. While the leader does not reach the source
 //! either, the other nodes try it one after another, by rank, so that not all of them poll a source in trouble at once.
@@ -25,12 +25,13 @@ const FOLLOW_NS_MAX: u64 = 15_000_000_000;
 /// Refresh intervals that each rank waits longer than the one before until it polls a silent source itself.
 const RANK_REFRESHES: u64 = 2;
 
-/// The ready nodes of this node's zone that scrape, the leader for the source with hash `key` first.
-pub fn ranks(view: &ClusterView, key: u64) -> Vec<Arc<Member>> {
-    let Some(zone) = view.local_member().map(|m| m.record.zone.clone()) else { return Vec::new() };
-    let mut candidates = view.ready_members(NodeRole::Scrape);
-    candidates.retain(|m| m.record.zone == zone);
-    ranked(&candidates, key)
+/// The ready nodes that scrape and have the source with hash `key`, its leader first. `has_failed` is `None` for a node that does not
+/// have it. Nodes whose last request has failed come last, because a source may be out of reach for only some of them.
+pub fn ranks(view: &ClusterView, key: u64, has_failed: impl Fn(&Member) -> Option<bool>) -> Vec<Arc<Member>> {
+    let mut ranks = ranked(&view.ready_members(NodeRole::Scrape), key);
+    ranks.retain(|node| has_failed(node).is_some());
+    ranks.sort_by_key(|node| has_failed(node));
+    ranks
 }
 
 /// What the node must do now.
@@ -47,7 +48,6 @@ pub enum PollAction {
 /// State of one node for one source.
 #[derive(Clone, Debug)]
 pub struct SdLeadership {
-    key: u64,
     refresh_ns: u64,
     leads: bool,
     /// The leader that this node follows.
@@ -66,9 +66,8 @@ pub struct SdLeadership {
 
 impl SdLeadership {
     /// The state at `now_ns`, before anything is known.
-    pub fn new(key: u64, refresh_ms: i64, now_ns: u64) -> Self {
+    pub fn new(refresh_ms: i64, now_ns: u64) -> Self {
         Self {
-            key,
             refresh_ns: refresh_ms.max(1_000) as u64 * 1_000_000,
             leads: false,
             leader: None,
@@ -82,11 +81,10 @@ impl SdLeadership {
     }
 
     /// What to do now. Call it about once per second, but not while a poll is running.
-    pub fn next_action(&mut self, now_ns: u64, view: &ClusterView) -> PollAction {
-        let ranks = ranks(view, self.key);
+    pub fn next_action(&mut self, now_ns: u64, ranks: &[Arc<Member>], me: &str) -> PollAction {
         // No node scrapes before one is ready.
         let Some(leader) = ranks.first() else { return PollAction::Wait };
-        self.leads = leader.name == view.me;
+        self.leads = leader.name == me;
         let is_due = |at: Option<u64>, every: u64| at.is_none_or(|t| now_ns.saturating_sub(t) >= every);
         let ask_source = is_due(self.tried_ns, self.refresh_ns);
         if self.leads {
@@ -101,7 +99,7 @@ impl SdLeadership {
         if is_due(self.polled_ns, every) {
             return PollAction::PollLeader(leader.clone());
         }
-        let rank = ranks.iter().position(|m| m.name == view.me).unwrap_or(ranks.len()) as u64;
+        let rank = ranks.iter().position(|m| m.name == me).unwrap_or(ranks.len()) as u64;
         let timeout = self.refresh_ns.saturating_mul(1 + RANK_REFRESHES * rank) + SLACK_NS;
         // A node that has no list yet does not wait for another refresh interval.
         let refresh_ns = self.heard_ns.map_or(0, |_| self.refresh_ns);
@@ -161,7 +159,7 @@ mod tests {
 
     fn view(me: &str, ready: &[&str]) -> ClusterView {
         let members = ALL.map(|n| {
-            let mut m = member(n, if n == "far" { "y" } else { "z" }, 1);
+            let mut m = member(n, n, 1);
             if !ready.contains(&n) {
                 m.record.state = NodeState::Joining;
             }
@@ -170,11 +168,16 @@ mod tests {
         view_of(me, members)
     }
 
+    /// The node `far` does not have the source.
+    fn ranks(view: &ClusterView, key: u64) -> Vec<Arc<Member>> {
+        super::ranks(view, key, |node| (node.name != "far").then_some(false))
+    }
+
     fn led_by(name: &str) -> u64 {
         (0..).find(|k| ranks(&view("a", &ALL), *k)[0].name == name).unwrap()
     }
 
-    /// Simulates the nodes of one zone for `seconds` and returns how often the source was polled. `is_up` says whether
+    /// Simulates the nodes for `seconds` and returns how often the source was polled. `is_up` says whether
     /// a node runs.
     fn play(
         seconds: u64,
@@ -183,7 +186,7 @@ mod tests {
         is_up: &dyn Fn(&str, u64) -> bool,
     ) -> (u64, [Option<u64>; 3]) {
         let names = ["a", "b", "c"];
-        let mut nodes = names.map(|_| SdLeadership::new(key, refresh_s * 1_000, 0));
+        let mut nodes = names.map(|_| SdLeadership::new(refresh_s * 1_000, 0));
         let mut asked = 0;
         for now in (0..seconds).map(|s| s * S) {
             // The failure detector needs ten seconds.
@@ -192,7 +195,7 @@ mod tests {
                 .filter(|n| is_up(n, now / S) || is_up(n, (now / S).saturating_sub(10)))
                 .collect();
             for (i, name) in names.into_iter().enumerate().filter(|(_, n)| is_up(n, now / S)) {
-                match nodes[i].next_action(now, &view(name, &ready)) {
+                match nodes[i].next_action(now, &ranks(&view(name, &ready), key), name) {
                     PollAction::Wait => {}
                     PollAction::PollSource => {
                         nodes[i].record_source_poll(now, true);
@@ -213,12 +216,13 @@ mod tests {
     }
 
     #[test]
-    fn one_node_of_a_zone_asks_and_the_others_follow() {
+    fn one_node_asks_and_the_others_follow() {
         let (asked, heard) = play(600, 60, led_by("a"), &|_, _| true);
         assert_eq!(asked, 10);
         assert!(heard.iter().all(|h| h.is_some_and(|h| h <= 60 * S)), "{heard:?}");
-        assert_eq!(ranks(&view("far", &ALL), 7).len(), 1, "another zone asks for itself");
-        assert!(matches!(SdLeadership::new(1, 60_000, 0).next_action(0, &view("a", &[])), PollAction::Wait));
+        let after_failure = super::ranks(&view("a", &ALL), led_by("a"), |node| Some(node.name == "a"));
+        assert_eq!(after_failure.last().map(|node| node.name.as_str()), Some("a"));
+        assert!(matches!(SdLeadership::new(60_000, 0).next_action(0, &[], "a"), PollAction::Wait));
     }
 
     #[test]
@@ -230,11 +234,11 @@ mod tests {
 
     #[test]
     fn a_leader_that_cannot_be_reached_is_not_waited_for() {
-        let mut course = SdLeadership::new(led_by("b"), 60_000, 0);
-        let v = view("a", &ALL);
+        let mut course = SdLeadership::new(60_000, 0);
+        let v = ranks(&view("a", &ALL), led_by("b"));
         let mut first = None;
         for now in (0..200).map(|s| s * S) {
-            match course.next_action(now, &v) {
+            match course.next_action(now, &v, "a") {
                 PollAction::PollLeader(_) => course.record_node_poll(now),
                 PollAction::PollSource => {
                     first.get_or_insert(now);
@@ -244,13 +248,13 @@ mod tests {
             }
         }
         assert_eq!(first, Some(10 * S));
-        let mut course = SdLeadership::new(led_by("b"), 60_000, 0);
-        course.next_action(0, &v);
+        let mut course = SdLeadership::new(60_000, 0);
+        course.next_action(0, &v, "a");
         course.record_node_poll(0);
         course.record_node_response(0, true, Some(0), Some(0));
         course.record_node_poll(69 * S);
-        assert_eq!(course.next_action(69 * S, &v), PollAction::Wait, "it may still come");
-        assert_eq!(course.next_action(70 * S, &v), PollAction::PollSource);
+        assert_eq!(course.next_action(69 * S, &v, "a"), PollAction::Wait, "it may still come");
+        assert_eq!(course.next_action(70 * S, &v, "a"), PollAction::PollSource);
     }
 
     #[test]
@@ -259,9 +263,9 @@ mod tests {
         let order: Vec<String> = ranks(&view("a", &ALL), key).iter().map(|m| m.name.clone()).collect();
         let mut first = Vec::new();
         for name in &order[1..] {
-            let mut course = SdLeadership::new(key, 60_000, 0);
-            let v = view(name, &ALL);
-            let at = (0..2_000).map(|s| s * S).find(|now| match course.next_action(*now, &v) {
+            let mut course = SdLeadership::new(60_000, 0);
+            let v = ranks(&view(name, &ALL), key);
+            let at = (0..2_000).map(|s| s * S).find(|now| match course.next_action(*now, &v, name) {
                 PollAction::PollLeader(_) => {
                     course.record_node_poll(*now);
                     // The node leads and polls, but the source never answers.

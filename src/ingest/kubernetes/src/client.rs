@@ -151,6 +151,11 @@ impl ApiClient {
     }
 }
 
+/// The CA of the Kubernetes that this process runs in, which tells it from others. Empty outside of one.
+pub fn own_ca() -> Vec<u8> {
+    std::fs::read(format!("{ACCOUNT}/ca.crt")).unwrap_or_default()
+}
+
 /// The error says what is missing.
 pub(crate) fn service_account() -> Result<Endpoint, String> {
     let variable = |name: &str| std::env::var(name).map_err(|_| format!("{name} is not set"));

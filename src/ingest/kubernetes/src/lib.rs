@@ -23,7 +23,7 @@ mod store;
 mod target_view;
 mod watch;
 
-pub use client::{ApiClient, OwnNamespaceError, namespaces};
+pub use client::{ApiClient, OwnNamespaceError, namespaces, own_ca};
 pub use metrics::WatchMetrics;
 pub use scope::{Resource, Scope};
 pub use store::{ObjectChanges, ObjectStore, StoreCursor};

@@ -1,16 +1,17 @@
 //! Static and file service discovery: targets in the configuration, or in JSON and YAML files that can change.
 //!
-//! Files are read after each notification of the operating system and at every refresh. A file that cannot be read or
+//! A file is read when its size, its times or its inode have changed. Unlike notifications of the operating system, that also finds
+//! directories that come late or are replaced, links that move, and changes on a network file system. A file that cannot be read or
 //! parsed keeps its last valid list and reports the error. Reading is blocking: call it outside of async threads.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use koios_config::{FileSd, ScrapeConfig, StaticGroup, expand_globs};
 use koios_model::{Labels, read_text};
-use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use serde::de::{Error, MapAccess, Visitor};
 
 use crate::target::{ADDRESS, TargetGroup};
@@ -50,8 +51,32 @@ pub struct FileUpdate {
     pub groups: Vec<TargetGroup>,
     /// Files that cannot be used.
     pub problems: Vec<FileProblem>,
-    /// Whether the groups differ from those of the last poll.
-    pub changed: bool,
+}
+
+/// Tells whether a file or a directory may have changed.
+#[derive(Debug, Default)]
+struct ChangeCheck {
+    /// Inode, size, and the time of the last change of its content or its inode. `None` if it does not exist.
+    stamp: Option<(u64, u64, i64, i64)>,
+    /// Whether two looks have found that stamp. File systems have coarse times, so a change just after another may leave it as it is.
+    is_settled: bool,
+}
+
+impl ChangeCheck {
+    fn has_changed(&mut self, path: &Path) -> bool {
+        let stamp =
+            fs::metadata(path).ok().map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()));
+        let is_same = std::mem::replace(&mut self.stamp, stamp) == stamp;
+        !(std::mem::replace(&mut self.is_settled, is_same) && is_same)
+    }
+}
+
+#[derive(Debug, Default)]
+struct TargetFile {
+    check: ChangeCheck,
+    /// The last valid list.
+    groups: Vec<TargetGroup>,
+    problem: Option<String>,
 }
 
 /// File service discovery of one job.
@@ -61,93 +86,85 @@ pub struct FileDiscovery {
     /// Original paths of directories whose files are copies.
     origins: BTreeMap<PathBuf, PathBuf>,
     refresh_ms: i64,
-    good: BTreeMap<PathBuf, Vec<TargetGroup>>,
+    /// Those of the patterns.
+    directories: BTreeMap<PathBuf, ChangeCheck>,
+    files: BTreeMap<PathBuf, TargetFile>,
 }
 
 impl FileDiscovery {
     /// The state before the first poll.
     pub fn new(configs: &[FileSd]) -> Self {
+        let patterns = Vec::from_iter(configs.iter().flat_map(|c| c.files.clone()));
+        let directory = |pattern: &PathBuf| {
+            (Path::new(".").join(pattern.parent().unwrap_or(pattern)), ChangeCheck::default())
+        };
         Self {
-            patterns: configs.iter().flat_map(|c| c.files.clone()).collect(),
+            directories: patterns.iter().map(directory).collect(),
+            patterns,
             origins: configs.iter().flat_map(|c| c.origins.clone()).collect(),
             refresh_ms: configs.iter().map(|c| c.refresh_ms).min().unwrap_or(i64::MAX),
             ..Self::default()
         }
     }
 
-    /// Refresh interval for polls without a notification, milliseconds.
+    /// Time after which all files are read again although they look the same, milliseconds.
     pub fn refresh_ms(&self) -> i64 {
         self.refresh_ms
     }
 
     /// Reads all files.
     pub fn poll(&mut self) -> FileUpdate {
-        let mut update = FileUpdate::default();
-        let files = expand_globs(&self.patterns);
-        let mut good = BTreeMap::new();
-        for path in files {
-            match read(&path, &self.shown(&path)) {
-                Ok(groups) => {
-                    good.insert(path, groups);
-                }
-                Err(cause) => {
-                    // A deleted file loses its targets; an invalid one keeps them.
-                    if let Some(groups) = self.good.get(&path).filter(|_| path.exists()) {
-                        good.insert(path.clone(), groups.clone());
-                    }
-                    update.problems.push(FileProblem { path, cause });
-                }
-            }
-        }
-        update.groups = good.values().flatten().cloned().collect();
-        update.changed = !self.good.values().flatten().eq(&update.groups);
-        self.good = good;
-        update
+        self.read_changed(true);
+        FileUpdate { groups: self.groups().cloned().collect(), problems: self.problems().collect() }
     }
 
-    /// Path of a file as shown in the labels of its targets.
-    fn shown(&self, path: &Path) -> PathBuf {
-        let origin = path.parent().and_then(|dir| self.origins.get(dir));
-        origin.zip(path.file_name()).map_or_else(|| path.to_owned(), |(dir, name)| dir.join(name))
+    /// Reads the files that have changed, or `all`. Returns `None` if there were none, or else whether the groups have changed.
+    pub fn read_changed(&mut self, all: bool) -> Option<bool> {
+        let mut changes = None;
+        if self.directories.iter_mut().fold(all, |changed, (path, check)| check.has_changed(path) | changed) {
+            let mut before = std::mem::take(&mut self.files);
+            let paths = std::collections::BTreeSet::from_iter(expand_globs(&self.patterns));
+            self.files = paths
+                .into_iter()
+                .map(|path| before.remove_entry(&path).unwrap_or((path, TargetFile::default())))
+                .collect();
+            changes =
+                (all || !before.is_empty()).then(|| before.values().any(|file| !file.groups.is_empty()));
+        }
+        for (path, file) in &mut self.files {
+            if !(file.check.has_changed(path) || all) {
+                continue;
+            }
+            let result = read(path, &shown(path, &self.origins));
+            file.problem = result.as_ref().err().cloned();
+            // A deleted file loses its targets; an invalid one keeps them.
+            let groups = result
+                .ok()
+                .or_else(|| (!path.exists()).then(Vec::new))
+                .filter(|groups| *groups != file.groups);
+            changes = changes.max(Some(groups.is_some()));
+            file.groups = groups.unwrap_or_else(|| std::mem::take(&mut file.groups));
+        }
+        changes
     }
 
-    /// Calls `changed` whenever a watched directory changes, from a separate thread, until the returned watch is
-    /// dropped. If the operating system refuses to watch, the refresh interval still applies.
-    ///
-    /// # Errors
-    /// Those of the operating system.
-    pub fn watch(&self, changed: impl Fn() + Send + 'static) -> Result<FileWatch, WatchError> {
-        let on_event = move |event: notify::Result<notify::Event>| {
-            if event.is_ok_and(|e| !e.kind.is_access()) {
-                changed();
-            }
-        };
-        let mut watcher = notify::recommended_watcher(on_event)?;
-        let mut dirs: Vec<&Path> = self.patterns.iter().filter_map(|p| p.parent()).collect();
-        dirs.sort_unstable();
-        dirs.dedup();
-        for dir in dirs {
-            let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-            watcher
-                .watch(dir, RecursiveMode::NonRecursive)
-                .map_err(|e| WatchError::Directory(dir.to_owned(), e))?;
-        }
-        Ok(watcher)
+    /// The groups of all files; for an invalid file its last valid list.
+    pub fn groups(&self) -> impl Iterator<Item = &TargetGroup> {
+        self.files.values().flat_map(|file| &file.groups)
+    }
+
+    /// The files that cannot be used.
+    pub fn problems(&self) -> impl Iterator<Item = FileProblem> {
+        self.files
+            .iter()
+            .filter_map(|(path, file)| Some(FileProblem { cause: file.problem.clone()?, path: path.clone() }))
     }
 }
 
-/// Watches directories until it is dropped.
-pub type FileWatch = RecommendedWatcher;
-
-/// Why files cannot be watched.
-#[derive(Debug, thiserror::Error)]
-pub enum WatchError {
-    /// The operating system gives no notifications.
-    #[error(transparent)]
-    Start(#[from] notify::Error),
-    /// One directory cannot be watched.
-    #[error("{}: {}", .0.display(), .1)]
-    Directory(PathBuf, #[source] notify::Error),
+/// Path of a file as shown in the labels of its targets.
+fn shown(path: &Path, origins: &BTreeMap<PathBuf, PathBuf>) -> PathBuf {
+    let origin = path.parent().and_then(|dir| origins.get(dir));
+    origin.zip(path.file_name()).map_or_else(|| path.to_owned(), |(dir, name)| dir.join(name))
 }
 
 fn read(path: &Path, shown: &Path) -> Result<Vec<TargetGroup>, String> {
@@ -220,8 +237,6 @@ pub fn parse_json(text: &str) -> Result<Vec<StaticGroup>, serde_json::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::mpsc;
-    use std::time::Duration;
 
     fn discovery(dir: &Path) -> FileDiscovery {
         FileDiscovery::new(&[FileSd {
@@ -262,21 +277,20 @@ mod tests {
         let mut d = discovery(dir.path());
         let first = d.poll();
         assert_eq!(addresses(&first), ["a:1", "b:1", "b:2"]);
-        assert!(first.changed && first.problems.is_empty());
+        assert!(first.problems.is_empty());
         let group = &first.groups[0];
         assert_eq!((group.labels.value("x"), group.labels.value(FILE_PATH)), ("1", json.to_str().unwrap()));
-        assert!(!d.poll().changed);
+        assert_eq!(d.read_changed(true), Some(false));
         fs::write(&yaml, "- targets: [b:1\n").unwrap();
         fs::write(&json, "[{\"target\":[]}]").unwrap();
         let broken = d.poll();
         assert_eq!(addresses(&broken), ["a:1", "b:1", "b:2"]);
-        assert_eq!((broken.changed, broken.problems.len()), (false, 2));
+        assert_eq!(broken.problems.len(), 2);
         assert!(broken.problems[0].cause.contains("line 1 column 10"), "{:?}", broken.problems);
         assert!(broken.problems[1].cause.contains("b.yml:"), "{:?}", broken.problems);
         fs::remove_file(&json).unwrap();
         fs::remove_file(&yaml).unwrap();
-        let gone = d.poll();
-        assert!(gone.changed && gone.groups.is_empty());
+        assert_eq!((d.read_changed(false), d.groups().count()), (Some(true), 0));
     }
 
     #[test]
@@ -290,15 +304,26 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_noticed() {
-        let dir = tempfile::tempdir().unwrap();
-        let d = discovery(dir.path());
-        let (tx, rx) = mpsc::channel();
-        let watch = d.watch(move || {
-            let _ = tx.send(());
-        });
-        let _watch = watch.unwrap();
-        fs::write(dir.path().join("a.json"), "[]").unwrap();
-        rx.recv_timeout(Duration::from_secs(10)).expect("no notification");
+    fn changes_are_found_in_directories_that_come_late_or_are_links_and_nothing_else_is_read() {
+        let root = tempfile::tempdir().unwrap();
+        let (link, mut d) = (root.path().join("link"), discovery(&root.path().join("link")));
+        let mut settle = || {
+            let changes = [(); 3].map(|()| d.read_changed(false));
+            assert_eq!(changes[2], None);
+            (changes[0], Vec::from_iter(d.groups().map(|g| g.targets[0].value(ADDRESS).to_owned())).join(" "))
+        };
+        assert_eq!(settle().1, "");
+        for name in ["one", "two"] {
+            fs::create_dir(root.path().join(name)).unwrap();
+            fs::write(root.path().join(name).join("a.json"), format!("[{{\"targets\": [\"{name}\"]}}]"))
+                .unwrap();
+            std::os::unix::fs::symlink(name, root.path().join("next")).unwrap();
+            fs::rename(root.path().join("next"), &link).unwrap();
+            assert_eq!(settle(), (Some(true), name.to_owned()));
+        }
+        fs::write(link.join("of-another-job.yml"), "[]").unwrap();
+        assert_eq!(settle(), (None, "two".to_owned()));
+        fs::write(link.join("b.yml"), "[{targets: [three]}]").unwrap();
+        assert_eq!(settle(), (Some(true), "two three".to_owned()));
     }
 }

@@ -1,8 +1,6 @@
 //! HTTP service discovery (Prometheus documentation, "http_sd_config" and "Writing HTTP service discovery").
 //!
-//! Owns the request to the server, with its limits, and the current list. An error changes nothing; an empty list is an
-//! answer like any other. A list has one text form (the JSON format of the protocol) for storage, for peers and for
-//! comparison.
+//! Owns the request to the server, with its limits. An error changes nothing; an empty list is an answer like any other.
 //!
 //! Bounds: `ANSWER_MAX` bytes per response, the refresh interval per request.
 
@@ -16,7 +14,6 @@ use koios_http_client::{ApiError, HttpClient};
 use koios_model::{Clock, decode_text};
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::file_sd::{group, parse_json};
@@ -97,57 +94,12 @@ fn is_json(content_type: &str) -> bool {
         && matches!(charset.as_str(), "charset=utf-8" | "charset=\"utf-8\"")
 }
 
-/// The groups as text. Equal lists have equal texts.
-fn text_of(groups: &[StaticGroup]) -> String {
-    let group = |g: &StaticGroup| json!({ "targets": g.targets, "labels": Value::from_iter(&g.labels) });
-    groups.iter().map(group).collect::<Value>().to_string()
-}
-
-/// The current target list of one source, as text.
-#[derive(Clone, Debug, Default)]
-pub struct SourceTargetList {
-    text: Arc<str>,
-    etag: u64,
-}
-
-impl SourceTargetList {
-    /// Takes a new list. Returns whether it differs from the current one.
-    pub fn update(&mut self, groups: &[StaticGroup]) -> bool {
-        let text = text_of(groups);
-        let is_new = *text != *self.text;
-        if is_new {
-            *self = Self { etag: xxh3_64(text.as_bytes()), text: text.into() };
-        }
-        is_new
-    }
-
-    /// The list as text; empty before the first list.
-    pub fn text(&self) -> &Arc<str> {
-        &self.text
-    }
-
-    /// Hash of the text; 0 before the first list.
-    pub fn etag(&self) -> u64 {
-        self.etag
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn list(targets: &[&str]) -> Vec<StaticGroup> {
-        parse_json(&json!([{ "targets": targets }]).to_string()).unwrap()
-    }
-
-    #[test]
-    fn an_empty_list_is_an_answer() {
-        let mut current = SourceTargetList::default();
-        assert!(current.update(&list(&["a:1"])) && !current.update(&list(&["a:1"])));
-        let etag = current.etag();
-        assert!(current.update(&[]) && !current.update(&[]));
-        assert!(&**current.text() == "[]" && current.etag() != etag);
-        assert!(current.update(&list(&["a:1"])) && current.etag() == etag);
+        parse_json(&serde_json::json!([{ "targets": targets }]).to_string()).unwrap()
     }
 
     #[test]
@@ -162,9 +114,6 @@ mod tests {
         ] {
             assert_eq!(is_json(kind), good, "{kind:?}");
         }
-        let all = r#"[{"targets":["a:1","b:1"],"labels":{"z":"1","a":"ü\""}},{"targets":[]}]"#;
-        let groups = parse_json(all).unwrap();
-        assert_eq!(parse_json(&text_of(&groups)).unwrap(), groups);
         for bad in ["", "{}", "[null]", r#"[{"target":[]}]"#, r#"[{"targets":[1]}]"#] {
             assert!(parse_json(bad).is_err(), "{bad}");
         }

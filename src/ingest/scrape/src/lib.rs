@@ -24,8 +24,8 @@ mod target_set;
 pub mod target_status;
 
 pub use fetcher::{FetchResult, Fetcher};
-pub use file_sd::{FileDiscovery, FileWatch, static_groups};
-pub use http_sd::{HttpSdClient, SourceTargetList, source_key};
+pub use file_sd::{FileDiscovery, static_groups};
+pub use http_sd::{HttpSdClient, source_key};
 pub use ingest::{
     CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLimit, ScrapeLoopState, ScrapeReport,
     ScrapedSample, SharedFamilies,

@@ -1,7 +1,7 @@
 //! The targets of one job, and the results of their scrapes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
 
 use koios_config::ScrapeConfig;
 use koios_model::ReplicaSlot;
@@ -22,6 +22,8 @@ pub struct ActiveTarget {
     pub stored: AtomicI64,
     /// Number of samples of the last successful scrape; negative before the first scrape.
     pub samples: AtomicI64,
+    /// Whether a peer would begin another target in its place if it did not hear this node.
+    pub is_contested: AtomicBool,
 }
 
 impl ActiveTarget {
@@ -34,6 +36,7 @@ impl ActiveTarget {
             families: SharedFamilies::default(),
             stored: i64::MIN.into(),
             samples: (-1).into(),
+            is_contested: false.into(),
         })
     }
 
@@ -51,7 +54,7 @@ pub struct JobTargets {
     pub active: Vec<Arc<ActiveTarget>>,
     /// Targets that are now assigned to another node, and held here until that node has started.
     pub lingering: Vec<Arc<ActiveTarget>>,
-    /// Targets that give way to another version, until their series have ended. That version is listed in their place.
+    /// Targets that have vanished or give way to others, until their series have ended. They are not listed.
     pub ending: Vec<Arc<ActiveTarget>>,
     /// All targets that service discovery found.
     pub known: Arc<TargetSet>,

@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use koios_cluster::document::{Document, DocumentCell};
+use koios_cluster::document::Document;
 use koios_cluster::view::known_targets::machine_bound_key;
 use koios_cluster::{ClusterView, Problem};
 use koios_config::ScrapeConfig;
-use koios_documents::{Documents, Driver, Pace, Sources};
+use koios_documents::{Documents, Driver};
 use koios_placement::loopback_claims::{LoopbackClaims, LoopbackUse, Machines};
 use koios_scrape::TargetSet;
 
@@ -24,8 +24,7 @@ pub struct LoopbackTargets(Arc<Driver<LoopbackClaims>>);
 impl LoopbackTargets {
     /// Reads the saved claims, and follows those of the peers.
     pub fn open(documents: &Documents) -> Self {
-        let saved = DocumentCell::new(documents.read().unwrap_or_default());
-        Self(documents.follow(saved.into(), Sources { peers: Pace::Prompt, mirror: None }))
+        Self(documents.follow_peers())
     }
 
     /// `None` if the cluster cannot have another machine.

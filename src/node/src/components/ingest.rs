@@ -21,7 +21,7 @@ use koios_model::Reloadable;
 use koios_node_storage::NodeStorage;
 use koios_scheduler::Work;
 use koios_targets::first_scrapes::FirstScrapes;
-use koios_targets::job_versions::JobVersions;
+use koios_targets::job_versions::{JobVersions, VersionsSetup};
 use koios_targets::scrape_exchange::{ExchangeSetup, ScrapeExchange};
 use koios_targets::scrape_jobs::ScrapeJobs;
 use koios_targets::scrape_writer::WriterSetup;
@@ -219,10 +219,9 @@ impl IngestComponents {
         let writer = Arc::new(self.writer_setup());
         let exchange = self.exchange(&peer_notifier);
         exchange.register(calls);
-        let state_dir = settings.args.storage_path.join("cluster");
-        let versions = Arc::new(JobVersions::open(&state_dir, peer_notifier.clone(), calls).into());
         let setup = DiscoverySetup {
             pool: PoolSetup {
+                versions: self.open_versions(wiring, &peer_notifier, &writer),
                 writer,
                 exchange,
                 ending_series: Arc::default(),
@@ -259,7 +258,6 @@ impl IngestComponents {
             knowledge,
             notifier: components.notifier.clone(),
             problems: components.queries.problems.clone(),
-            versions,
             loopback: koios_targets::loopback_targets::LoopbackTargets::open(wiring.documents),
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
@@ -267,6 +265,24 @@ impl IngestComponents {
         self.runtime
             .start_actor(&mailbox, "discovery", move |exit_guard| Discovery::new(setup.clone(), exit_guard));
         mailbox
+    }
+
+    fn open_versions(
+        &self,
+        wiring: Wiring<'_>,
+        peers: &PeerNotifier,
+        writer: &Arc<WriterSetup>,
+    ) -> Arc<JobVersions> {
+        let setup = VersionsSetup {
+            file: wiring.settings.args.storage_path.join("cluster/targets.json"),
+            registers: wiring.registers.clone(),
+            peers: peers.clone(),
+            heads: self.heads.clone(),
+            writer: writer.clone(),
+            problems: wiring.components.queries.problems.clone(),
+            clock: self.runtime.clock.clone(),
+        };
+        JobVersions::open(setup, &wiring.components.cluster.calls)
     }
 
     fn exchange(&self, peers: &PeerNotifier) -> Arc<ScrapeExchange> {
@@ -287,7 +303,7 @@ impl IngestComponents {
         }
     }
 
-    /// Service discovery over the network. One node per zone sends the requests.
+    /// Service discovery over the network. One node sends the requests.
     pub fn sources(&self, wiring: Wiring<'_>) -> Arc<SharedSources> {
         let Wiring { settings, gossip, peers, .. } = wiring;
         SharedSources::new(SourcesSetup {

@@ -68,6 +68,8 @@ pub struct Wiring<'a> {
     pub frontend: &'a Arc<koios_frontend::Frontend>,
     pub registry: &'a koios_telemetry::Registry,
     pub documents: &'a Arc<koios_documents::Documents>,
+    /// The versions of jobs and rule groups.
+    pub registers: &'a Arc<koios_documents::Driver<koios_versions::Registers>>,
 }
 
 impl NodeComponents {

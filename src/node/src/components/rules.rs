@@ -42,6 +42,7 @@ impl RuleComponents {
             storage: settings.args.storage_path.clone(),
             blocks: components.blocks.storage.blocks.clone(),
             documents: wiring.documents.clone(),
+            registers: wiring.registers.clone(),
             accepts_changes: settings.args.web_enable_admin_api,
         };
         let rules = start_rules(&components.runtime, setup, &settings.config, registry);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, Member};
+use koios_cluster::{ClusterView, ConfigurationSource, Member};
 use koios_peer_calls::Report;
 use koios_rules::assignment::{ClusterGroups, GroupProgress, GroupsReport};
 use koios_rules::rule::{ALERTS, ALERTS_FOR_STATE};
@@ -52,6 +52,11 @@ impl NodeRules {
             "cannot load the stored rules, will retry"
         );
         let view = self.gossip.view();
+        if let Some(me) = view.local_member().filter(|me| me.is_ready()) {
+            self.sources.rank_groups(
+                me.record.configuration.is_some_and(|c| c.source == ConfigurationSource::Cluster),
+            );
+        }
         let takes_part = self.accepts_changes || !self.sources.known().groups.is_empty();
         let peers = view.members.values().filter(|m| takes_part && m.name != view.me && m.can_answer());
         let is_reloading = cluster.is_reloading(&self.sources.known().groups, self.clock.mono_ns());

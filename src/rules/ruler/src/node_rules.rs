@@ -95,6 +95,8 @@ pub struct RuleSetup {
     pub blocks: Arc<BlockStorage>,
     /// Gets the stored rules as a document.
     pub documents: Arc<Documents>,
+    /// Ranks the versions of the groups.
+    pub registers: Arc<koios_documents::Driver<koios_versions::Registers>>,
     /// Whether the admin API is enabled, and with it changes of stored rules.
     pub accepts_changes: bool,
 }
@@ -152,7 +154,13 @@ impl NodeRules {
             generator_url: setup.generator_url,
             metrics: RuleMetrics::register(registry, running.clone()),
         };
-        let sources = RuleSources::new(setup.files, config, &setup.storage, runtime.clock.clone(), registry);
+        let sources = RuleSources::new(
+            setup.files,
+            config,
+            (&setup.storage, setup.registers),
+            runtime.clock.clone(),
+            registry,
+        );
         let peers = if setup.accepts_changes { Pace::Prompt } else { Pace::Never };
         let copies = Sources { peers, mirror: setup.blocks.mirror("rules.json") };
         let stored = RuleStore::open(&setup.documents, copies, sources.clone());

@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use koios_config::{Config, expand_globs};
+use koios_documents::Driver;
 use koios_model::Clock;
 use koios_rules::rule_set::GroupDefaults;
 use koios_rules::{Dialect, LoadedGroup, RuleError, RuleSet, RuleText};
 use koios_runtime::Tasks;
 use koios_telemetry::{Gauge, Registry};
+use koios_versions::{Registers, Subject};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -59,6 +61,9 @@ pub struct RuleSources {
     unmatched: Mutex<Vec<PathBuf>>,
     saved: Mutex<SavedFiles>,
     invalid: Gauge,
+    registers: Arc<Driver<Registers>>,
+    /// The revisions of the groups and of the registers when the groups got their ranks.
+    ranked: Mutex<Option<(u64, u64)>>,
 }
 
 fn defaults(options: &RuleFileOptions, config: &Config) -> GroupDefaults {
@@ -71,12 +76,14 @@ impl RuleSources {
     pub(crate) fn new(
         options: RuleFileOptions,
         config: &Config,
-        storage: &Path,
+        (storage, registers): (&Path, Arc<Driver<Registers>>),
         clock: Arc<dyn Clock>,
         registry: &Registry,
     ) -> Arc<Self> {
         Arc::new(Self {
             clock,
+            registers,
+            ranked: Mutex::default(),
             defaults: defaults(&options, config).into(),
             options,
             sets: Mutex::default(),
@@ -187,6 +194,45 @@ impl RuleSources {
         }
         self.invalid.set(errors.len() as f64);
         let groups = sets.iter().flat_map(|(source, set)| set.groups(source, defaults)).collect();
-        self.known.store(Arc::new(KnownRules { revision: before.revision + 1, groups, errors }));
+        self.known.store(Arc::new(KnownRules {
+            revision: before.revision + 1,
+            groups: self.with_ranks(groups),
+            errors,
+        }));
+    }
+
+    /// Writes the versions of this node into the registers, and follows the ranks there. Only for a node that is ready, because by
+    /// then it has the registers of its peers. `is_followed`: the rule files came from the cluster.
+    pub(crate) fn rank_groups(&self, is_followed: bool) {
+        // A load that is running has the next call rank its groups.
+        let Some(_sets) = self.sets.try_lock() else { return };
+        let (known, mut ranked) = (self.known(), self.ranked.lock());
+        if ranked.is_none_or(|(revision, _)| revision != known.revision) {
+            let digests = known.groups.iter().map(|group| (group.key, group.digest)).collect();
+            let by_reload = ranked.is_some() && !is_followed;
+            self.registers.change(|all| all.record(Subject::Rules, &digests, by_reload, self.clock.now_ms()));
+        }
+        let revisions = (known.revision, self.registers.revision());
+        if ranked.replace(revisions) != Some(revisions) {
+            let groups = self.with_ranks(known.groups.clone());
+            if !groups.iter().map(Arc::as_ptr).eq(known.groups.iter().map(Arc::as_ptr)) {
+                self.known.store(Arc::new(KnownRules {
+                    revision: known.revision + 1,
+                    groups,
+                    errors: known.errors.clone(),
+                }));
+            }
+        }
+    }
+
+    fn with_ranks(&self, mut groups: Vec<Arc<LoadedGroup>>) -> Vec<Arc<LoadedGroup>> {
+        let registers = self.registers.read();
+        for group in &mut groups {
+            let rank = registers.version(Subject::Rules, group.key, group.digest).rank;
+            if group.rank != rank {
+                Arc::make_mut(group).rank = rank;
+            }
+        }
+        groups
     }
 }

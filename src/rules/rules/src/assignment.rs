@@ -1,7 +1,7 @@
 //! Which node evaluates a rule group, and from which time it goes on. Pure.
 //!
 //! Nodes tell each other which groups they know and how far they have evaluated theirs. A group belongs to the first
-//! node in rendezvous order among those that have its newest version.
+//! node in rendezvous order among those that have its version of the highest rank (`koios_versions::Registers`).
 //!
 //! Groups of two nodes are the same if their keys are. Otherwise their short keys count, for
 //! equal rules that two nodes keep in different directories.
@@ -32,7 +32,7 @@ pub struct GroupProgress {
     pub schedule_hash: u64,
 }
 
-/// Time of the last change of the file and digest of the group, by the short key of the group.
+/// Rank and digest of each group, by the short key of the group.
 pub type GroupVersions = BTreeMap<u64, (i64, u64)>;
 
 /// What a node reports about its groups.

@@ -23,7 +23,7 @@ pub struct RuleText {
     pub file: String,
     /// YAML.
     pub text: String,
-    /// Time of its last change, Unix milliseconds.
+    /// Not read here, but nodes of the previous release need it. 0 for a file, else the time of the last change, Unix milliseconds.
     pub modified_ms: i64,
 }
 
@@ -41,8 +41,7 @@ impl RuleText {
             return Err(fault(format!("it has more than {limit_mb} MB. Split it into several files")));
         }
         let text = read_text(path).map_err(|e| fault(e.to_string()))?;
-        let age = metadata.modified().ok().and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());
-        Ok(Self { file, text, modified_ms: age.map_or(0, |age| age.as_millis() as i64) })
+        Ok(Self { file, text, modified_ms: 0 })
     }
 }
 
@@ -67,8 +66,8 @@ pub struct LoadedGroup {
     pub short_key: u64,
     /// Changes with everything that changes its results.
     pub digest: u64,
-    /// Time of the last change of its file, Unix milliseconds.
-    pub modified_ms: i64,
+    /// That of this version in the register of the group.
+    pub rank: i64,
     /// Evaluation interval, milliseconds. At least 1.
     pub interval_ms: i64,
     /// Query offset, milliseconds.
@@ -87,12 +86,12 @@ impl LoadedGroup {
             .map(|r| json!([r.alert, r.name, r.expr, r.labels, r.annotations, r.for_ms, r.keep_firing_ms]));
         let parts = rules.chain([head]).chain(group.is_aligned.then(|| json!("aligned")));
         let digest = parts.fold(0, |seed, part| xxh64(part.to_string().as_bytes(), seed));
-        Self { group, key: 0, short_key: 0, digest, modified_ms: 0, interval_ms, offset_ms }
+        Self { group, key: 0, short_key: 0, digest, rank: 0, interval_ms, offset_ms }
     }
 
     /// Of two versions of a group, the greater one is evaluated.
     pub fn version(&self) -> (i64, u64) {
-        (self.modified_ms, self.digest)
+        (self.rank, self.digest)
     }
 
     /// The hash from which Prometheus takes the evaluation times.
@@ -165,7 +164,6 @@ impl RuleSet {
                 all.push(Arc::new(LoadedGroup {
                     key: xxh64(format!("{source}\n{}\n{}", text.file, group.name).as_bytes(), 0),
                     short_key: xxh64(name.as_bytes(), repeat),
-                    modified_ms: text.modified_ms,
                     ..LoadedGroup::new(group.clone(), defaults)
                 }));
             }

@@ -62,6 +62,8 @@ pub fn migrate(storage: &Path, now_ms: i64) -> Result<(), MigrationError> {
     disk::update_json(&state.join("retention.json"), state_files::retentions)?;
     disk::update_json(&state.join("load.json"), state_files::load_history)?;
     disk::update_json(&storage.join("remote-write.json"), state_files::queues)?;
+    // Its digests are of other settings. The versions that the nodes have now become the first in the registers.
+    disk::remove(&state.join("job-versions.json"))?;
     disk::write(&version_file, &FORMAT_VERSION.to_string())?;
     if has_samples {
         tracing::info!(format_version = FORMAT_VERSION, "migrated the storage directory");

@@ -17,17 +17,17 @@ use koios_placement::scrape_turns::{OfferReply, Progress, TurnAction};
 use koios_scrape::{Fetcher, IngestSettings, Target};
 use koios_targets::failure_log::FailureLog;
 use koios_targets::job_targets::ActiveTarget;
-use koios_targets::job_versions::TargetEnd;
 use koios_targets::missed_scrapes::RecentGaps;
 use koios_targets::scrape_exchange::{Scrape, SharedTurns};
 use koios_targets::scrape_writer::ScrapeWriter;
+use koios_versions::TargetEnd;
 
 use super::pool_setup::PoolSetup;
 use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 2;
-/// How often a scraper looks whether the clock can be used again.
+/// How often a scraper that is paused looks whether it may go on.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Shared by all scrapers of a job.
@@ -120,7 +120,9 @@ impl Scraper {
             return;
         }
         let now_ms = self.setup.clock.now_ms();
-        let is_paused = !self.setup.peers.gossip.health().clock.is_usable(&*self.setup.clock);
+        let is_paused = !self.setup.peers.gossip.health().clock.is_usable(&*self.setup.clock)
+            || (self.active.is_contested.load(Ordering::Relaxed)
+                && !self.setup.versions.may_scrape_contested(now_ms));
         self.shared.turns.lock().pause(is_paused);
         if self.shared.turns.lock().position().is_none() {
             // A substitute misses nothing.
@@ -217,11 +219,11 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
     }
 }
 
-/// Has a scraper that was stopped write stale markers, because its target is gone or has a successor. The receiver is
+/// Has a scraper that was stopped write stale markers, because its target is gone or gives way to another. The receiver is
 /// that of `PoolSetup::ending_series`.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct EndSeries(pub Option<TargetEnd>, pub tokio::sync::watch::Receiver<()>);
+pub struct EndSeries(pub TargetEnd, pub tokio::sync::watch::Receiver<()>);
 
 impl Handler<BoundedMessage<EndSeries>> for Scraper {
     type Result = ();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use koios_model::{Labels, ReplicaSlot};
-use koios_scrape::{next_due, write_time};
+use koios_scrape::write_time;
 use koios_targets::scrape_exchange::{Changes, Scrape};
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
@@ -136,9 +136,7 @@ impl Scraper {
     pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
         let Some(EndSeries(end, pending)) = self.end.take_if(|_| self.writer.is_some()) else { return };
         let Some(writer) = self.writer.take() else { return };
-        let target = &self.target;
-        let next = || next_due(target.key, target.interval_ms, self.last_due);
-        let work = writer.end(end.map_or_else(next, |end| end.time(self.last_due)));
+        let work = writer.end(end.time(self.last_due));
         ctx.spawn(work.into_actor(self).map(move |ended, _, _| {
             drop(pending);
             let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));

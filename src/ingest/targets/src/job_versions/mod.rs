@@ -1,157 +1,210 @@
 //! Keeps a target under one version of its job while a change reaches the nodes one after the other.
 //!
-//! Each node reports the `history` of its jobs, and saves it in `cluster/job-versions.json`. While its versions and those
-//! of a peer replace one another, it fetches the marks of that peer's targets (`successors`). `changes` has the rules, and
-//! `docs/internals/decisions/configuration-changes.md` the reasons. `Discovery` calls `update` every second.
+//! `koios_versions` decides. This module gives it the `digests` of the jobs, exchanges the lists of targets with the peers, saves that
+//! of this node, and shows the `problems`. `Discovery` calls `update` every second.
 
-mod changes;
-mod history;
-mod peer_marks;
+mod digests;
 mod problems;
-mod successors;
-mod target_names;
-#[cfg(test)]
-mod tests;
+mod stored_ends;
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::HashSet;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
-use koios_cluster::{ClusterView, NodeProblems, NodeRole, state_file};
+use koios_cluster::{Member, NodeProblems, NodeRole, state_file};
 use koios_config::ScrapeConfig;
-use koios_peer_calls::{PeerCalls, PeerStates, Report};
-use koios_scrape::Target;
+use koios_documents::Driver;
+use koios_heads::HeadViews;
+use koios_model::Clock;
+use koios_peer_calls::{Json, PeerCalls, Report};
+use koios_scrape::TargetSet;
+use koios_versions::{
+    Activity, FoundJob, JobTimes, ListChanges, ListSummary, Moment, NodeVersions, Registers, TargetList,
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
 
 use crate::PeerNotifier;
-pub use changes::JobChanges;
-use changes::{JobMarks, OwnJobs, PeerJobs};
-use history::{JobDigest, JobHistory};
-use peer_marks::PeerMarks;
-pub use successors::TargetEnd;
-use successors::{TargetMark, settings_digest};
-pub use target_names::{TargetNames, take_successions};
+use crate::peer_messages::CALL_TIMEOUT;
+use crate::scrape_writer::WriterSetup;
+pub use digests::{found_job, job_register};
 
-/// Time from a change until it takes effect, in which reports and marks reach the other nodes. Milliseconds.
-const LEAD_MS: i64 = 5_000;
-/// Longest time for which a node that has become ready scrapes nothing because it lacks these, milliseconds.
-const WAITING_MS: i64 = 5_000;
+/// After the list is saved, the next change waits one second for this many of its targets.
+const SAVED_PER_SECOND: usize = 500;
 
-impl Report for JobHistory {
-    const NAME: &'static str = "job_versions";
+koios_peer_calls::peer_call! {
+    /// The targets of a node. The request has the digests of the parts that the caller has.
+    FetchList = Read("target_list", HashSet<u64>) -> Json<(ListSummary, ListChanges)>;
 }
 
-/// A job with the targets that it has found.
-#[derive(Clone)]
+#[derive(Serialize, Deserialize)]
+struct ListReport(ListSummary);
+
+impl Report for ListReport {
+    const NAME: &'static str = "target_list";
+}
+
+/// The targets of a job, with the settings by which they were found.
 pub struct VersionedJob {
-    digest: JobDigest,
-    marks: Arc<Vec<TargetMark>>,
+    /// The settings.
+    pub config: Arc<ScrapeConfig>,
+    /// The targets.
+    pub set: Arc<TargetSet>,
+    /// Their digests.
+    pub found: Arc<FoundJob>,
 }
 
-impl VersionedJob {
-    /// `lists` is the digest of its static targets and target files.
-    pub fn new(config: &ScrapeConfig, lists: u64, targets: &[Target]) -> Self {
-        let digest = JobDigest { settings: settings_digest(config), lists: lists.max(1) };
-        Self { digest, marks: Arc::new(TargetMark::of_job(config, targets)) }
-    }
+/// Dependencies of the versions.
+pub struct VersionsSetup {
+    /// The file of the list.
+    pub file: PathBuf,
+    /// The shared document.
+    pub registers: Arc<Driver<Registers>>,
+    /// The other nodes.
+    pub peers: PeerNotifier,
+    /// Has the series of the last process.
+    pub heads: Arc<HeadViews>,
+    /// Writes their staleness markers.
+    pub writer: Arc<WriterSetup>,
+    /// Gets what differs, for `/cluster`.
+    pub problems: Arc<NodeProblems>,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// The last save of the list.
+#[derive(Default)]
+struct SavedList {
+    digest: u64,
+    /// Earliest time of the next one, monotonic nanoseconds.
+    next_ns: u64,
+    writing: Option<JoinHandle<()>>,
 }
 
 /// The versions of the jobs on this node and on its peers.
 pub struct JobVersions {
-    file: PathBuf,
-    peers: PeerNotifier,
-    own: OwnJobs,
-    /// The history that is saved, and whether it is published.
-    saved: JobHistory,
-    is_published: bool,
-    taken: PeerStates<JobHistory>,
-    /// By the name of the peer.
-    reports: BTreeMap<String, JobHistory>,
-    marks: Arc<PeerMarks>,
-    /// Whether this node has been ready, and has known whether its versions are in force.
-    has_begun: bool,
+    setup: VersionsSetup,
+    versions: Mutex<NodeVersions>,
+    /// What peers get, so that they do not wait for a decision.
+    published: Mutex<(ListSummary, Arc<TargetList>)>,
+    saved: Mutex<SavedList>,
+    /// `NodeVersions::contested_period`.
+    contested_ms: [AtomicI64; 2],
 }
 
 impl JobVersions {
-    /// Reads the saved history, and answers the peers.
-    pub fn open(state_dir: &Path, peers: PeerNotifier, calls: &PeerCalls) -> Self {
-        let file = state_dir.join("job-versions.json");
-        let saved: JobHistory = state_file::read(&file).unwrap_or_default();
-        Self {
-            file,
-            peers,
-            own: OwnJobs::new(saved.clone()),
-            saved,
-            is_published: false,
-            taken: PeerStates::default(),
-            reports: BTreeMap::new(),
-            marks: PeerMarks::open(calls),
-            has_begun: false,
-        }
+    /// Reads the saved list, and answers the peers.
+    pub fn open(setup: VersionsSetup, calls: &PeerCalls) -> Arc<Self> {
+        let versions =
+            NodeVersions::restore(state_file::read(&setup.file).unwrap_or_default(), setup.clock.now_ms())
+                .into();
+        let (published, saved, contested_ms) = Default::default();
+        let opened = Arc::new(Self { setup, versions, published, saved, contested_ms });
+        let served = opened.clone();
+        calls.register_blocking::<FetchList>(move |request| {
+            let (summary, list) = served.published.lock().clone();
+            Json::new(&(summary, list.changes(&request)))
+        });
+        opened
     }
 
-    /// Takes the jobs by name; one that was removed and still has a pool is `None`. Returns what follows for each.
-    pub fn update(
-        &mut self,
-        jobs: &BTreeMap<&str, Option<&VersionedJob>>,
-        problems: &NodeProblems,
-        now_ms: i64,
-    ) -> Vec<JobChanges> {
-        let view = self.peers.gossip.view();
-        self.read_reports(&view);
-        let present = || jobs.iter().filter_map(|(name, job)| Some((*name, (*job)?)));
-        let digests = present().map(|(name, job)| (name, job.digest)).collect();
-        let marks: JobMarks = present().map(|(name, job)| (name.to_owned(), job.marks.clone())).collect();
-        self.marks.serve(marks.clone());
-        let histories = Vec::from_iter(view.living_peers().filter_map(|peer| self.reports.get(&peer.name)));
-        self.own.record(&digests, marks, &histories, now_ms);
-        self.publish();
-
-        let scrapers =
-            Vec::from_iter(view.living_peers().filter(|peer| peer.record.roles.has(NodeRole::Scrape)));
-        let told =
-            Vec::from_iter(scrapers.iter().filter_map(|&peer| Some((peer, self.reports.get(&peer.name)?))));
-        let needed = told.iter().filter(|(peer, history)| peer.is_ready() && self.own.needs_marks(history));
-        let fetched = self.marks.fetch(&self.peers, &self.own.history, needed.copied(), now_ms);
-        let peers = Vec::from_iter(told.iter().map(|&(member, history)| PeerJobs {
-            member,
-            history,
-            marks: fetched.get(&history.digest()).and_then(Option::as_deref),
-        }));
-        if let Some(me) = view.local_member() {
-            self.own.compare(me, &peers, now_ms);
-            let lacks_any =
-                scrapers.iter().any(|peer| peer.is_ready() && !self.reports.contains_key(&peer.name))
-                    || fetched.values().any(Option::is_none);
-            self.has_begun |=
-                me.is_ready() && (!lacks_any || now_ms.abs_diff(me.record.since) >= WAITING_MS as u64);
+    /// Takes the jobs as they are now, and decides. Returns the requests for lists of peers, after which it may decide otherwise.
+    pub fn update(self: &Arc<Self>, jobs: &[&VersionedJob], is_followed: bool) -> Vec<JoinHandle<bool>> {
+        let VersionsSetup { registers, peers, clock, .. } = &self.setup;
+        let (view, reports, now_ms) = (peers.gossip.view(), peers.peers.reports(), clock.now_ms());
+        if view.local_member().is_none_or(|me| !me.record.roles.has(NodeRole::Scrape)) {
+            return Vec::new();
         }
-        problems::report(&self.own, &view, &peers, problems, now_ms);
-        let changes = |job: &&str| {
-            let changes = self.own.changes(job, &view, &peers, now_ms);
-            if self.has_begun { changes } else { JobChanges { begins_ms: i64::MAX, ..changes } }
+        let mut versions = self.versions.lock();
+        versions.set_jobs(jobs.iter().map(|job| job.found.clone()).collect());
+        registers.change(|registers| versions.record(registers, &view, is_followed, now_ms));
+        let own = versions.list().1.clone();
+        let asked = versions.peers.update(&view, |peer| Some(reports.get::<ListReport>(peer)?.0), &own);
+        let fetch = |peer: Arc<Member>| {
+            let known = Vec::from_iter(versions.peers.of(&peer.name).into_iter().chain([own.clone()]));
+            peers.net.spawn(self.clone().fetch(peer, known))
         };
-        jobs.keys().map(changes).collect()
+        let requests = asked.into_iter().map(fetch).collect();
+
+        // One that has just started again may still be ejected, and goes on scraping.
+        let is_away = |peer: &Member| {
+            let is_ejected = peers.peers.reachability().is_ejected(&peer.name, peer.generation);
+            !peer.is_alive() || (is_ejected && !peers.gossip.health().hears(peer))
+        };
+        let is_clock_usable = peers.gossip.health().clock.is_usable(&**clock);
+        let (revision, registers) = (registers.revision(), registers.read());
+        let ended = versions.decide(
+            (&registers, revision),
+            &Moment { view: &view, is_away: &is_away, is_clock_usable, now_ms },
+        );
+        if !ended.is_empty() {
+            peers.net.spawn(stored_ends::write(self.setup.heads.clone(), self.setup.writer.clone(), ended));
+        }
+        let period = versions.contested_period();
+        self.contested_ms[0].store(*period.start(), Ordering::Release);
+        self.contested_ms[1].store(*period.end(), Ordering::Release);
+        let (summary, list) = versions.list();
+        *self.published.lock() = (summary, list.clone());
+        reports.publish(Some(&ListReport(summary)));
+        if summary.activity != Activity::Idle {
+            problems::report(jobs, (&versions, &registers), &view, &self.setup.problems, now_ms);
+            self.save(list);
+        }
+        requests
     }
 
-    fn read_reports(&mut self, view: &ClusterView) {
-        self.reports.retain(|name, _| view.members.contains_key(name));
-        for (peer, report) in self.taken.changed(view, self.peers.peers.reports(), usize::MAX) {
-            match report {
-                Some(history) => self.reports.insert(peer.name.clone(), history),
-                None => self.reports.remove(&peer.name),
-            };
+    /// Returns whether the list has arrived.
+    async fn fetch(self: Arc<Self>, peer: Arc<Member>, known: Vec<Arc<TargetList>>) -> bool {
+        let request = TargetList::request(&known);
+        let response = self.setup.peers.peers.call::<FetchList>(&peer, &request, CALL_TIMEOUT).await;
+        let take = move || {
+            let parsed =
+                response.map_err(|e| e.to_string()).and_then(|json| json.parse().map_err(|e| e.to_string()));
+            let parsed = parsed.inspect_err(|err| {
+                tracing::debug!(node = peer.name, err, "could not read the targets of a peer, will retry")
+            });
+            let list = parsed.ok().and_then(|(summary, changes)| Some((summary, changes.apply(&known)?)));
+            let has_arrived = list.is_some();
+            self.versions.lock().peers.take(&peer, list);
+            has_arrived
+        };
+        tokio::task::spawn_blocking(take).await.unwrap_or_default()
+    }
+
+    /// On another thread, so that a disk that hangs stops no decision.
+    fn save(&self, list: &Arc<TargetList>) {
+        let (mut saved, now_ns) = (self.saved.lock(), self.setup.clock.mono_ns());
+        if saved.digest != list.digest()
+            && now_ns >= saved.next_ns
+            && saved.writing.as_ref().is_none_or(JoinHandle::is_finished)
+        {
+            let next_ns = now_ns + (list.entries().count() / SAVED_PER_SECOND) as u64 * 1_000_000_000;
+            let (file, list, digest) = (self.setup.file.clone(), list.clone(), list.digest());
+            let write = move || drop(state_file::write(&file, &Vec::from_iter(list.entries())));
+            *saved = SavedList { digest, next_ns, writing: Some(self.setup.peers.net.spawn_blocking(write)) };
         }
     }
 
-    /// Saves and publishes the history if it has changed.
-    fn publish(&mut self) {
-        let has_changed = self.saved != self.own.history;
-        if has_changed {
-            self.saved = self.own.history.clone();
-            let _ = state_file::write(&self.file, &self.saved);
-        }
-        if has_changed || !std::mem::replace(&mut self.is_published, true) {
-            self.peers.peers.reports().publish(Some(&self.saved));
-        }
+    /// What was decided for the job with this register; `None` if all its targets are simply scraped.
+    pub fn times(&self, register: u64) -> Option<Arc<JobTimes>> {
+        self.versions.lock().job(register).cloned()
+    }
+
+    /// Whether this node waits for a decision before it begins any target.
+    pub fn is_idle(&self) -> bool {
+        self.published.lock().0.activity == Activity::Idle
+    }
+
+    /// Whether targets may be scraped now in whose place a peer would begin others.
+    pub fn may_scrape_contested(&self, now_ms: i64) -> bool {
+        let until_ms = self.contested_ms[1].load(Ordering::Acquire);
+        (self.contested_ms[0].load(Ordering::Acquire)..=until_ms).contains(&now_ms)
+    }
+
+    /// Whether this node is stopping, and peers have not yet begun the targets that take the place of its own.
+    pub fn is_awaited(&self) -> bool {
+        self.versions.lock().is_awaited()
     }
 }

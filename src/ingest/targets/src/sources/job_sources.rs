@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use koios_config::ScrapeConfig;
-use koios_scrape::file_sd::{FILE_PATH, FileProblem};
+use koios_scrape::file_sd::FileProblem;
 use koios_scrape::{GroupList, group_list, source_key, static_groups};
 use parking_lot::Mutex;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::file_sources::TargetFiles;
 use super::kubernetes_sources::SharedView;
@@ -57,11 +56,11 @@ pub struct JobSources {
 }
 
 impl JobSources {
-    /// Starts to watch the files of the job, and opens its views of Kubernetes.
+    /// Opens the files of the job, and its views of Kubernetes.
     pub fn new(config: Arc<ScrapeConfig>, shared: &Arc<SharedSources>) -> Self {
         Self {
             static_groups: group_list(static_groups(&config), &[]),
-            files: (!config.file_sd_configs.is_empty()).then(|| shared.files.open(&config)),
+            files: (!config.file_sd_configs.is_empty()).then(|| shared.files.open(&config.file_sd_configs)),
             kubernetes: config
                 .kubernetes_sd_configs
                 .iter()
@@ -78,15 +77,9 @@ impl JobSources {
         self.kubernetes.clear();
     }
 
-    /// A digest of the static targets and the target files. It is the same on all nodes, wherever their files are.
-    pub fn lists_digest(&self) -> u64 {
-        let of_files = self.files.as_deref().map(|files| files.lock().groups.clone());
-        let groups = self.static_groups.iter().chain(of_files.iter().flat_map(|groups| groups.iter()));
-        let of_targets = groups.flat_map(|group| {
-            let shared = group.labels.without(&[FILE_PATH]).hash64();
-            group.targets.iter().map(move |target| xxh3_64_with_seed(&target.hash64().to_le_bytes(), shared))
-        });
-        of_targets.fold(0, u64::wrapping_add)
+    /// The groups of its target files.
+    pub fn file_groups(&self) -> Option<GroupList> {
+        self.files.as_deref().map(|files| files.lock().groups.clone())
     }
 
     /// Adds a message for each source that fails to `warnings`. `kind` says what has the sources.
@@ -101,7 +94,7 @@ impl JobSources {
             DiscoveredGroups { lists: vec![self.static_groups.clone()], ..DiscoveredGroups::default() };
         let name = &config.job_name;
         if let Some(mut files) = self.files.as_deref().map(Mutex::lock) {
-            files.poll(metrics, self.shared.setup.clock.mono_ns());
+            files.poll(metrics, &*self.shared.setup.clock);
             found.lists.push(files.groups.clone());
             warnings.extend(files.problems.iter().map(|FileProblem { path, cause }| {
                 format!("{kind} {name:?} keeps its last targets from the file {}: {cause}", path.display())

@@ -8,3 +8,4 @@ mod polled_client;
 pub mod polled_sources;
 pub mod setup;
 pub mod shared_sources;
+mod source_list;

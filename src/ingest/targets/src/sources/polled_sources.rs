@@ -1,6 +1,6 @@
 //! Requests target lists at their refresh intervals: from HTTP servers, DNS, clouds and registries.
 //!
-//! In each zone one node, the leader, requests a source, and the others get the list from it
+//! One node, the leader, requests a source, and the others get the list from it
 //! (`koios_placement::sd_leadership` decides which node requests from which). `Discovery` calls `poll` every
 //! second and uses the lists. The reports to peers contain them when this node is the leader. Jobs with the
 //! same source share it. A changed list is saved to disk at once, so that a restart while the source is down
@@ -13,25 +13,26 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_cluster::ClusterView;
 use koios_cluster::join::identity::replace_file;
+use koios_cluster::{ClusterView, Member};
 use koios_config::{ScrapeConfig, StaticGroup};
 use koios_discovery::Refresh;
 use koios_peer_calls::{CallError, CallRefusal};
 use koios_placement::sd_leadership::{PollAction, SdLeadership};
+use koios_scrape::GroupList;
 use koios_scrape::file_sd::parse_json;
-use koios_scrape::{GroupList, SourceTargetList};
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::polled_client::PolledClient;
+use super::source_list::{ListPiece, SourceList};
 use crate::peer_messages::{CALL_TIMEOUT, HexKey};
-use crate::sources::setup::{LEADS_HELP, SourcesSetup, zone_ranks};
+use crate::sources::setup::{LEADS_HELP, SourceReaders, SourcesSetup};
 
 koios_peer_calls::peer_call! {
-    /// The target list of a source, from the leader of the zone. A node without the source has no answer.
+    /// The target list of a source, from the leader. A node without the source has no answer.
     pub(super) SourceTargets = Read("source", SourceRequest) -> SourceResponse;
 }
 
@@ -40,6 +41,9 @@ pub(super) struct SourceRequest {
     key: HexKey,
     /// Identifies the list that the caller has.
     etag: HexKey,
+    /// Whether it can read `changes`.
+    #[serde(default)]
+    takes_changes: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -52,15 +56,17 @@ pub(super) struct SourceResponse {
     heard_ms: Option<u64>,
     /// Whether the caller has the same list.
     same: bool,
-    /// The list in the format of HTTP service discovery, unless the caller has it.
+    /// The list in the format of HTTP service discovery, unless the caller has it or gets `changes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     list: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Vec<ListPiece>>,
 }
 
 struct SdSource {
     source: Arc<PolledClient>,
     leadership: SdLeadership,
-    list: SourceTargetList,
+    list: SourceList,
     targets: GroupList,
     is_requesting: bool,
     /// Whether this node requests the source for itself, whichever node leads.
@@ -69,6 +75,8 @@ struct SdSource {
     change: JoinSet<()>,
     /// Of this node's last request.
     error: Option<String>,
+    /// Whether that has given no list, also if the leader has got one since.
+    has_failed: bool,
     metrics: Arc<RefreshMetrics>,
 }
 
@@ -82,13 +90,13 @@ struct RefreshMetrics {
 }
 
 impl SdSource {
-    fn next_action(&mut self, key: u64, now_ns: u64, view: &ClusterView) -> PollAction {
-        let Some(leader) = zone_ranks(view, key).into_iter().next() else { return PollAction::Wait };
-        let action = self.leadership.next_action(now_ns, view);
+    fn next_action(&mut self, ranks: &[Arc<Member>], now_ns: u64, view: &ClusterView) -> PollAction {
+        let Some(leader) = ranks.first().cloned() else { return PollAction::Wait };
+        let action = self.leadership.next_action(now_ns, ranks, &view.me);
         let (leads, tried_ns, _) = self.leadership.status(now_ns);
         let is_other_host =
             view.local_member().is_some_and(|me| me.record.http.ip() != leader.record.http.ip());
-        self.is_unshared = (leader.name == view.me && !leads) || (self.source.is_local() && is_other_host);
+        self.is_unshared = self.source.is_local() && is_other_host;
         let is_due = tried_ns.is_none_or(|ns| ns / 1_000_000 >= self.source.refresh_ms() as u64);
         let has_changed = self.change.try_join_next().is_some();
         match (leads || self.is_unshared, action) {
@@ -122,11 +130,14 @@ impl PolledSources {
         }
         let mut all = self.all.lock();
         all.retain(|key, _| wanted.contains_key(key));
+        let mut metrics = BTreeMap::from_iter(
+            all.values().map(|source| (source.metrics.labels.clone(), source.metrics.clone())),
+        );
         for (key, (labels, client)) in wanted {
-            let same =
-                all.values().map(|other| &other.metrics).find(|metrics| metrics.labels == labels).cloned();
             let known = all.entry(key).or_insert_with(|| self.open(key, client.clone()));
-            known.metrics = same.unwrap_or_else(|| RefreshMetrics { labels, ..Default::default() }.into());
+            let new =
+                |labels: &[_; 2]| RefreshMetrics { labels: labels.clone(), ..Default::default() }.into();
+            known.metrics = metrics.entry(labels).or_insert_with_key(new).clone();
             // The key does not cover secrets, and a reload may have changed one.
             if !known.source.has_config_of(&client) {
                 known.source = client;
@@ -137,7 +148,7 @@ impl PolledSources {
 
     fn open(&self, key: u64, source: Arc<PolledClient>) -> SdSource {
         let path = path(&self.setup.dir, key);
-        let mut list = SourceTargetList::default();
+        let mut list = SourceList::default();
         let mut targets = GroupList::default();
         match std::fs::read_to_string(&path).map(|text| parse_json(&text)) {
             Ok(Ok(groups)) => {
@@ -150,7 +161,7 @@ impl PolledSources {
             Err(_) => {}
         }
         SdSource {
-            leadership: SdLeadership::new(key, source.refresh_ms(), self.setup.clock.mono_ns()),
+            leadership: SdLeadership::new(source.refresh_ms(), self.setup.clock.mono_ns()),
             targets,
             source,
             list,
@@ -158,6 +169,7 @@ impl PolledSources {
             is_unshared: false,
             change: JoinSet::new(),
             error: None,
+            has_failed: false,
             metrics: Arc::default(),
         }
     }
@@ -168,12 +180,17 @@ impl PolledSources {
         self.all.lock().get(&key).map(of).unwrap_or_default()
     }
 
-    pub(super) fn poll(self: &Arc<Self>) {
+    /// Whether the last request of this node has failed, for each source.
+    pub(super) fn failures(&self) -> Vec<(u64, bool)> {
+        self.all.lock().iter().map(|(key, source)| (*key, source.has_failed)).collect()
+    }
+
+    pub(super) fn poll(self: &Arc<Self>, readers: &SourceReaders) {
         let view = self.setup.views.borrow().clone();
         let now_ns = self.setup.clock.mono_ns();
         for (&key, entry) in self.all.lock().iter_mut().filter(|(_, e)| !e.is_requesting) {
             let me = self.clone();
-            match entry.next_action(key, now_ns, &view) {
+            match entry.next_action(&readers.ranks(&view, key), now_ns, &view) {
                 PollAction::Wait => continue,
                 PollAction::PollSource => {
                     let (source, last) = (entry.source.clone(), entry.list.text().clone());
@@ -190,7 +207,11 @@ impl PolledSources {
                 }
                 PollAction::PollLeader(member) => {
                     entry.leadership.record_node_poll(now_ns);
-                    let request = SourceRequest { key: HexKey(key), etag: HexKey(entry.list.etag()) };
+                    let request = SourceRequest {
+                        key: HexKey(key),
+                        etag: HexKey(entry.list.etag()),
+                        takes_changes: true,
+                    };
                     self.setup.tasks.net().spawn(async move {
                         let response =
                             me.setup.peers.call::<SourceTargets>(&member, &request, CALL_TIMEOUT).await;
@@ -210,7 +231,8 @@ impl PolledSources {
         entry.metrics.requests.inc();
         entry.metrics.seconds.observe((now_ns - start_ns) as f64 / 1e9);
         entry.leadership.record_source_poll(now_ns, response.is_ok());
-        entry.metrics.failures.inc_by(u64::from(response.is_err()));
+        entry.has_failed = response.is_err();
+        entry.metrics.failures.inc_by(u64::from(entry.has_failed));
         entry.error = match response {
             Ok(Refresh { targets, problem }) => {
                 entry.change.spawn(entry.source.clone().wait_for_change());
@@ -227,7 +249,13 @@ impl PolledSources {
         let Some(entry) = all.get_mut(&key) else { return };
         entry.is_requesting = false;
         let parsed = response.map_err(|e| e.to_string()).and_then(|response| {
-            let groups = response.list.as_deref().map(parse_json).transpose().map_err(|e| e.to_string())?;
+            let changed = response.changes.as_deref().and_then(|pieces| entry.list.with_changes(pieces));
+            let groups = changed
+                .as_deref()
+                .or(response.list.as_deref())
+                .map(parse_json)
+                .transpose()
+                .map_err(|e| e.to_string())?;
             Ok((response, groups))
         });
         match parsed {
@@ -241,10 +269,9 @@ impl PolledSources {
                     self.update(key, entry, &groups);
                 }
             }
-            Err(error) => tracing::debug!(
-                err = error,
-                "the node that runs service discovery for this zone does not respond"
-            ),
+            Err(error) => {
+                tracing::debug!(err = error, "the node that runs service discovery does not respond")
+            }
         }
     }
 
@@ -270,12 +297,15 @@ impl PolledSources {
         let entry = all.get(&request.key.0).ok_or(CallRefusal::NoAnswer)?;
         let (leads, tried_ns, heard_ns) = entry.leadership.status(self.setup.clock.mono_ns());
         let same = entry.list.etag() == request.etag.0;
+        let changes = entry.list.changes_since(request.etag.0).filter(|_| request.takes_changes);
         Ok(SourceResponse {
             leads,
             tried_ms: tried_ns.map(|ns| ns / 1_000_000),
             heard_ms: heard_ns.map(|ns| ns / 1_000_000),
             same,
-            list: (!same && entry.list.etag() != 0).then(|| entry.list.text().to_string()),
+            list: (!same && changes.is_none() && entry.list.etag() != 0)
+                .then(|| entry.list.text().to_string()),
+            changes,
         })
     }
 
@@ -288,7 +318,8 @@ impl PolledSources {
             e.counter("prometheus_sd_refresh_failures_total", help, labels, metrics.failures.get());
             let (name, help) = ("prometheus_sd_refresh_duration_seconds", "Duration of refreshes.");
             e.summary(name, help, labels, &[0.5, 0.9, 0.99], &metrics.seconds);
-            let help = "Total number of refreshes by this node. The other nodes of the zone get the targets from the leader.";
+            let help =
+                "Total number of refreshes by this node. The other nodes get the targets from the leader.";
             e.counter("koios_sd_requests_total", help, labels, metrics.requests.get());
             let leads = sources.iter().any(|source| source.is_unshared || source.leadership.status(0).0);
             e.gauge("koios_sd_leads", LEADS_HELP, labels, leads.into());

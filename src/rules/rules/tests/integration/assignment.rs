@@ -11,15 +11,16 @@ use koios_rules::{LoadedGroup, RuleSet, RuleText};
 type Groups = Vec<Arc<LoadedGroup>>;
 
 /// A file `rules.yml` in each directory, with this expression in groups that have the same names in all files.
-fn groups(files: &[[&str; 2]], modified_ms: i64) -> Groups {
+fn groups(files: &[[&str; 2]], rank: i64) -> Groups {
     let text = |[dir, expr]: &[&str; 2]| {
         let list: String =
             (0..300).map(|n| format!("- {{name: g{n}, rules: [{{record: r, expr: {expr}}}]}}\n")).collect();
-        Ok(RuleText { file: format!("{dir}/rules.yml"), text: format!("groups:\n{list}"), modified_ms })
+        Ok(RuleText { file: format!("{dir}/rules.yml"), text: format!("groups:\n{list}"), modified_ms: 0 })
     };
     let mut set = RuleSet::default();
     set.load(files.iter().map(text));
-    set.groups("files", GroupDefaults { interval_ms: 1000, offset_ms: 0 })
+    let groups = set.groups("files", GroupDefaults { interval_ms: 1000, offset_ms: 0 });
+    groups.iter().map(|group| Arc::new(LoadedGroup { rank, ..LoadedGroup::clone(group) })).collect()
 }
 
 /// The report of a node that has evaluated each group, with its key as the hash of the schedule.

@@ -1,4 +1,4 @@
-//! The collections of one API server on this node, and their exchange with the leader of the zone.
+//! The collections of one API server on this node, and their exchange with the leader.
 //!
 //! One request has the cursors of all collections, and the response their changes. Bound: about `RESPONSE_BYTES` of
 //! objects in a response; the rest follows at once in further requests.
@@ -15,12 +15,12 @@ use tokio::task::JoinSet;
 use super::saved_objects::SavedObjects;
 use super::takeover::{LeaderState, Takeover};
 use crate::peer_messages::CALL_TIMEOUT;
-use crate::sources::setup::{SourcesSetup, zone_ranks};
+use crate::sources::setup::{SourceReaders, SourcesSetup};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 
 koios_peer_calls::peer_call! {
-    /// The objects that have changed, from the leader of the zone.
+    /// The objects that have changed, from the leader.
     pub KubernetesChanges = Read("kubernetes", ChangesRequest) -> ChangesResponse;
 }
 
@@ -45,6 +45,8 @@ pub(super) struct SharedCollection {
 pub(super) struct ApiServer {
     /// The same on every node. It does not cover secrets.
     pub key: u64,
+    /// The nodes that have this one share a leader. Those in different clusters of Kubernetes each mean their own API server.
+    pub leader_key: u64,
     pub client: Arc<ApiClient>,
     pub collections: Mutex<BTreeMap<String, SharedCollection>>,
     /// The name of the leader, and the request to it.
@@ -53,9 +55,9 @@ pub(super) struct ApiServer {
 
 impl ApiServer {
     /// Starts the watches and the request that are due. Without `is_shared` the objects stay in this process.
-    pub fn poll(self: &Arc<Self>, setup: &Arc<SourcesSetup>, is_shared: bool) {
+    pub fn poll(self: &Arc<Self>, setup: &Arc<SourcesSetup>, readers: &SourceReaders, is_shared: bool) {
         let (view, now_ns) = (setup.views.borrow().clone(), setup.clock.mono_ns());
-        let mut ranks = zone_ranks(&view, self.key);
+        let mut ranks = readers.ranks(&view, self.leader_key);
         ranks.retain(|member| is_shared || member.name == view.me);
         let Some(leader) = ranks.first() else { return };
         let rank = ranks.iter().position(|member| member.name == view.me).unwrap_or(ranks.len());
@@ -98,7 +100,7 @@ impl ApiServer {
                 tracing::debug!(
                     peer = leader.name,
                     err = err.message(),
-                    "the node that watches Kubernetes for this zone does not respond"
+                    "the node that watches Kubernetes does not respond"
                 );
             }
             if !self.apply(response.ok(), setup.clock.mono_ns()) {

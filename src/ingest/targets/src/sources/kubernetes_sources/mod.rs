@@ -1,6 +1,6 @@
-//! Service discovery in Kubernetes, once for each zone.
+//! Service discovery in Kubernetes, once for the cluster.
 //!
-//! For each API server one node of a zone, the leader, watches. The others request changed objects from it every second
+//! For each API server one node, the leader, watches. The others request changed objects from it every second
 //! (`api_server`) and make the targets themselves; `takeover` says when they watch in its place. All jobs that need the
 //! same objects share one collection, which lives for as long as a job holds it. `Discovery` calls `poll` every second.
 
@@ -19,7 +19,7 @@ use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::sources::setup::{LEADS_HELP, SourcesSetup};
+use crate::sources::setup::{LEADS_HELP, SourceReaders, SourcesSetup};
 pub(super) use api_server::KubernetesChanges;
 use api_server::{ApiServer, ChangesRequest, ChangesResponse, SharedCollection};
 use saved_objects::SavedObjects;
@@ -79,8 +79,14 @@ impl KubernetesSources {
         // Only the names of files, because followers of the configuration have copies in another directory.
         let mut identity = connection.name.clone();
         identity.extend(connection.http.files().iter().filter_map(|path| path.file_name()?.to_str()));
+        let key = xxh3_64(identity.as_bytes());
         let server = Arc::new(ApiServer {
-            key: xxh3_64(identity.as_bytes()),
+            key,
+            leader_key: if connection.name.is_empty() {
+                key ^ xxh3_64(&koios_kubernetes::own_ca())
+            } else {
+                key
+            },
             client: ApiClient::new(connection.clone(), self.metrics.clone(), self.setup.clock.clone()).into(),
             collections: Mutex::default(),
             leader: Mutex::default(),
@@ -113,14 +119,21 @@ impl KubernetesSources {
         collection
     }
 
-    pub(super) fn poll(&self) {
+    /// The `leader_key` of each API server.
+    pub(super) fn keys(&self) -> Vec<u64> {
+        self.servers.lock().iter().map(|server| server.leader_key).collect()
+    }
+
+    pub(super) fn poll(&self, readers: &SourceReaders) {
         self.servers.lock().retain(|server| {
             let mut collections = server.collections.lock();
             collections.retain(|_, shared| Arc::strong_count(&shared.collection) > 1);
             !collections.is_empty()
         });
         let servers = self.servers.lock().clone();
-        servers.iter().for_each(|server| server.poll(&self.setup, self.server_by_key(server.key).is_some()));
+        servers
+            .iter()
+            .for_each(|server| server.poll(&self.setup, readers, self.server_by_key(server.key).is_some()));
         if self.polls.fetch_add(1, Ordering::Relaxed).is_multiple_of(CLEANUP_POLLS) {
             let mut used = BTreeSet::new();
             for server in servers {

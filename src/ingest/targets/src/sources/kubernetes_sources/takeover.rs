@@ -1,4 +1,4 @@
-//! Decides when a node watches the API server itself in place of the leader of its zone. Pure.
+//! Decides when a node watches the API server itself in place of the leader. Pure.
 //!
 //! Nodes wait longer the lower their rank, so that not all of them list at once. The second in rank is the next leader,
 //! so it starts before the failure detector has noticed that the leader is dead.

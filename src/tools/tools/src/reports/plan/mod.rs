@@ -4,6 +4,7 @@
 //! the right to read is enough.
 
 mod rules;
+mod target_names;
 mod targets;
 
 use std::path::PathBuf;

@@ -7,9 +7,9 @@ use koios_model::Labels;
 use koios_scrape::file_sd::FILE_PATH;
 use koios_scrape::target::job_labels;
 use koios_scrape::{FileDiscovery, TargetGroup, TargetSet, TargetStatus, static_groups};
-use koios_targets::job_versions::{TargetNames, take_successions};
 use serde_json::Value;
 
+use super::target_names::{TargetNames, take_successions};
 use super::{Plan, Section};
 use crate::ToolResult;
 use crate::reports::list;
