@@ -103,10 +103,13 @@ impl Fetcher {
         let _permit = self.host_limiter.wait(target.host(), tick).await;
         let start = self.clock.mono_ns();
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
-        let body = match tokio::time::timeout(deadline, self.get(target, memory, contact)).await {
-            Ok(body) => body,
-            Err(_) => Err(format!("Get \"{}\": context deadline exceeded", target.url).into()),
-        };
+        let mut has_responded = false;
+        let body =
+            tokio::time::timeout(deadline, self.get(target, memory, contact, &mut has_responded)).await;
+        let body = body.unwrap_or_else(|_| {
+            let cause = format!("Get \"{}\": context deadline exceeded", target.url);
+            Err(ScrapeFailure { may_be_of_node: has_responded, ..cause.into() })
+        });
         let seconds = self.clock.mono_ns().saturating_sub(start) as f64 / 1e9;
         FetchResult { body, seconds }
     }
@@ -150,6 +153,7 @@ impl Fetcher {
         target: &Target,
         memory: MemoryUse,
         contact: &Contact,
+        has_responded: &mut bool,
     ) -> Result<Page, ScrapeFailure> {
         if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
             contact.set_connected(true);
@@ -158,8 +162,13 @@ impl Fetcher {
         }
         let response = self.send(target, contact).await;
         let response = response.map_err(|why| format!("Get \"{}\": {why}", target.url))?;
+        *has_responded = true;
         if response.status() != reqwest::StatusCode::OK {
-            return Err(format!("server returned HTTP status {}", response.status()).into());
+            let cause = format!("server returned HTTP status {}", response.status());
+            return Err(ScrapeFailure {
+                may_be_of_node: matches!(response.status().as_u16(), 401 | 403 | 407),
+                ..cause.into()
+            });
         }
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let format = ExpositionFormat::from_content_type(content_type, self.fallback);

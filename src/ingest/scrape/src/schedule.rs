@@ -47,8 +47,8 @@ pub fn next_due(key: u64, interval_ms: i64, now_ms: i64) -> i64 {
     now_ms - since + interval
 }
 
-/// Timeout of a scrape that begins `late_ms` after its scheduled time. It should end before the next one is due, or each
-/// would begin later than the one before. A target loses at most a tenth of its timeout to that.
+/// Timeout of a scrape that begins `late_ms` after its scheduled time, if the one before has timed out. It should end before the next
+/// one is due, or each would begin later than the one before. A target loses at most a tenth of its timeout to that.
 pub fn timeout_when_late(timeout_ms: i64, interval_ms: i64, late_ms: i64) -> i64 {
     timeout_ms.min((interval_ms - late_ms).max(timeout_ms - timeout_ms / 10))
 }

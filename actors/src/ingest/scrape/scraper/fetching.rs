@@ -14,6 +14,8 @@ const INLINE_PAGE_BYTES: usize = 2 << 20;
 /// So is a target whose fetch failed after a longer time. The cause may be a name lookup that hangs, and the thread of
 /// the scrapers would wait for it at shutdown.
 const INLINE_FAILURE_SECONDS: f64 = 1.0;
+/// The least share of its timeout that a late request gets.
+const TIMED_OUT_SHARE: f64 = 0.9;
 
 /// A request that is running.
 pub(super) struct Request {
@@ -41,14 +43,26 @@ impl Scraper {
                 Ok(page) => page.bytes.len() > INLINE_PAGE_BYTES,
                 Err(failure) => failure.is_too_big() || fetched.seconds > INLINE_FAILURE_SECONDS,
             };
-            let is_reached = contact.is_connected();
-            if let (Err(failure), false) = (&fetched.body, is_reached) {
-                me.unreached = Some((due, failure.cause.clone()));
-            }
-            let scrape = me.shared.own_scrape(due, fetched);
-            me.shared.turns.lock().fetched(me.setup.clock.now_ms(), due, scrape, is_reached);
+            me.take_result(due, fetched, contact.is_connected());
             me.proceed(ctx);
         }));
+    }
+
+    fn take_result(&mut self, due: i64, fetched: FetchResult, is_reached: bool) {
+        let failure = fetched.body.as_ref().err().cloned();
+        self.has_timed_out =
+            failure.is_some() && fetched.seconds * 1000.0 >= TIMED_OUT_SHARE * self.target.timeout_ms as f64;
+        let (scrape, now_ms) = (self.shared.own_scrape(due, fetched), self.setup.clock.now_ms());
+        let mut turns = self.shared.turns.lock();
+        self.unreached = match failure {
+            Some(failure) if is_reached && failure.may_be_of_node => {
+                Some((due..=turns.refused(now_ms, due, scrape), failure.cause))
+            }
+            failure => {
+                turns.fetched(now_ms, due, scrape, is_reached);
+                failure.filter(|_| !is_reached).map(|failure| (due..=due, failure.cause))
+            }
+        };
     }
 
     /// Makes the scrape outside the schedule that only this node stores (`first_scrapes`).
@@ -69,7 +83,7 @@ impl Scraper {
         // Only the owner has tried for longer than the other node.
         if turns.position() == Some(0) && !self.shared.contact.lock().is_connected() {
             let url = self.target.url.to_string();
-            self.unreached = Some((request.due, format!("Get {url:?}: no connection in time")));
+            self.unreached = Some((request.due..=request.due, format!("Get {url:?}: no connection in time")));
             self.is_heavy = true;
         }
     }
@@ -78,7 +92,12 @@ impl Scraper {
         let job = self.job.clone();
         let target = self.target.clone();
         let late_ms = self.setup.clock.now_ms() - start_time(target.interval_ms, due);
-        let timeout = timeout_when_late(target.timeout_ms, target.interval_ms, late_ms.max(0));
+        // A target that answers in time catches up by itself, also after a takeover.
+        let timeout = timeout_when_late(
+            target.timeout_ms,
+            target.interval_ms,
+            if self.has_timed_out { late_ms.max(0) } else { 0 },
+        );
         let net = (self.is_heavy || job.builds_clients).then(|| self.setup.net.clone());
         // Buffers grow by half.
         let memory = self.setup.memory.request_beyond(self.shared.usual_bytes.load(Ordering::Relaxed) * 2);

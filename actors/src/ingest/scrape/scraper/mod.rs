@@ -8,6 +8,7 @@
 mod fetching;
 mod storing;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -68,8 +69,10 @@ pub(super) struct Scraper {
     request: Option<fetching::Request>,
     /// Whether the next fetch runs on the network runtime.
     is_heavy: bool,
-    /// The last scheduled time at which this node has not reached the target, and why.
-    unreached: Option<(i64, String)>,
+    /// The scheduled times for which this node shows that it has not reached the target or was refused, and why.
+    unreached: Option<(RangeInclusive<i64>, String)>,
+    /// Whether the last request of this node has used up its time.
+    has_timed_out: bool,
     last_due: i64,
     /// The scheduled time after that, unless the schedule has changed.
     expected_due: Option<i64>,
@@ -104,6 +107,7 @@ impl Scraper {
             request: None,
             is_heavy: false,
             unreached: None,
+            has_timed_out: false,
             last_due: i64::MIN,
             expected_due: None,
             gaps: RecentGaps::default(),

@@ -121,10 +121,14 @@ impl Scraper {
         if report.up || self.active.samples.load(Ordering::Relaxed) < 0 {
             self.active.samples.store(samples, Ordering::Relaxed);
         }
+        // If the other holder has failed too, the cause lies with the target, and may end before this node asks again.
+        let own = self.unreached.take_if(|(times, _)| !report.up && *times.start() == due);
         // Another node may have made up for it, but this one should show its own trouble.
-        if let Some((_, cause)) = self.unreached.take_if(|(at, _)| *at == due) {
+        if let Some((_, cause)) =
+            own.as_ref().or(self.unreached.as_ref()).filter(|(times, _)| times.contains(&due))
+        {
             report.up = false;
-            report.error = Some(cause);
+            report.error = Some(cause.clone());
         }
         if let (Some(log), Some(error)) = (&self.job.failure_log, &report.error) {
             log.record(self.setup.clock.now_ms(), &self.target, error);

@@ -7,6 +7,9 @@ use super::{BACKLOG_MS, LastScrape, OfferReply, REMEMBERED, ScrapeTurns};
 
 /// A scrape is taken at most this long, or one interval, before its time by the clock of this node. Milliseconds.
 const EARLY_MS: i64 = 1_000;
+/// The same if the target has two nodes. Neither can tell which clock is right, and scrapes by both clocks would make counters fall.
+/// So the one that is ahead makes all scrapes.
+const EARLY_OF_TWO_MS: i64 = 300_000;
 /// A peer waits at least this long for a scrape that is being sent to it, or two fifths of the interval. Milliseconds.
 const SENDING_MS: i64 = 2_000;
 
@@ -48,7 +51,8 @@ impl<S: Clone> ScrapeTurns<S> {
         scrape: S,
     ) -> OfferReply {
         self.open_rounds(now_ms);
-        let is_early = due > now_ms + self.timing.interval_ms.max(EARLY_MS);
+        let early_ms = if self.nodes.voters.len() == 2 { EARLY_OF_TWO_MS } else { EARLY_MS };
+        let is_early = due > now_ms + self.timing.interval_ms.max(early_ms);
         match self.rounds.get(&due).map(|round| &round.stage) {
             _ if self.is_final(due) => OfferReply::Superseded,
             Some(Stage::Offering { .. }) if self.claim(now_ms, due, true).is_some() => OfferReply::Offering,
@@ -92,10 +96,10 @@ impl<S: Clone> ScrapeTurns<S> {
             // The clock of this node is behind that of the peer.
             _ if now_ms < due - patience_ms => return None,
             Stage::Waiting if is_connected && self.rounds.values().any(Round::is_fetching) => {
-                (self.turn(round), self.timing.timeout_ms)
+                (self.turn(due, round), self.timing.timeout_ms)
             }
-            Stage::Waiting => (self.turn(round), 0),
-            Stage::Inquiring => (self.turn(round), patience_ms),
+            Stage::Waiting => (self.turn(due, round), 0),
+            Stage::Inquiring => (self.turn(due, round), patience_ms),
             Stage::Fetching if !is_connected && elapsed_ms >= patience_ms => {
                 (ScrapePriority::Connecting, self.timing.timeout_ms)
             }

@@ -3,7 +3,7 @@
 //! The node that has made the last scrape leads: it makes the next one at once, and offers it to the other holders
 //! (`offer`). It stops leading when the owner has taken one, so a handover lies between two scrapes. Any other holder
 //! first inquires whether a node with a better `ScrapePriority` makes the scrape. A node that cannot reach the target yields to the
-//! others, and stores its failure only if they fail too.
+//! others, and stores its failure only if they fail too. One that the target refuses does the same, and then takes the last turn for a while.
 //!
 //! Invariants: a node has at most one scrape of an interval, stores them in order, and sends one request at a time.
 //! Bounds: the scrapes of `BACKLOG_MS` and two more wait for the storage; `REMEMBERED` past intervals.
@@ -37,6 +37,8 @@ const BACKLOG_MS: i64 = 5_000;
 const TAKING_MS_MIN: i64 = 1_000;
 /// Number of past intervals about which peers get an answer.
 const REMEMBERED: usize = 32;
+/// For so many intervals a node that a target has refused takes the last turn. So at most one request in as many is repeated.
+const LAST_TURN_INTERVALS: i64 = 10;
 
 /// The times of a target, milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +96,8 @@ pub struct ScrapeTurns<S> {
     /// `is_final` of the rounds that have ended.
     past: BTreeMap<i64, bool>,
     last: LastScrape,
+    /// Until this scheduled time the other holders go first.
+    last_turn_until: i64,
     /// When the running `TurnAction::Store` began.
     storing_since_ms: Option<i64>,
     is_stopped: bool,
@@ -111,6 +115,7 @@ impl<S: Clone> ScrapeTurns<S> {
             rounds: BTreeMap::new(),
             past: BTreeMap::new(),
             last: LastScrape::None,
+            last_turn_until: i64::MIN,
             storing_since_ms: None,
             is_stopped: false,
             is_paused: false,
@@ -217,6 +222,17 @@ impl<S: Clone> ScrapeTurns<S> {
         }
     }
 
+    /// `fetched` for a request that the target has got, and that may have failed because of this node, as with an outdated password.
+    /// Returns the scheduled time until which the others go first.
+    pub fn refused(&mut self, now_ms: i64, due: i64, scrape: S) -> i64 {
+        let is_known = due <= self.last_turn_until;
+        self.fetched(now_ms, due, scrape, is_known);
+        if !is_known {
+            self.last_turn_until = due + LAST_TURN_INTERVALS * self.timing.interval_ms;
+        }
+        self.last_turn_until
+    }
+
     /// Takes the result of `TurnAction::Offer`.
     pub fn offered(&mut self, now_ms: i64, due: i64, reply: OfferReply) {
         let Some(round) = self.rounds.get_mut(&due) else { return };
@@ -254,24 +270,34 @@ impl<S: Clone> ScrapeTurns<S> {
         self.past.last_key_value().is_some_and(|(last, _)| due <= *last)
     }
 
+    /// The place of this node in the order of the turns.
+    fn place(&self, due: i64) -> u8 {
+        self.nodes.position() + if due <= self.last_turn_until { self.nodes.holders.len() as u8 } else { 0 }
+    }
+
+    fn leads(&self, due: i64) -> bool {
+        let has_others = self.nodes.other_holders().next().is_some();
+        self.last == LastScrape::Own && (due > self.last_turn_until || !has_others)
+    }
+
     /// When the next step of a round is due, or when the last one was taken.
     fn time_of(&self, due: i64, round: &Round<S>) -> i64 {
         let turns_before = match self.last {
-            LastScrape::Own => 0,
+            _ if self.leads(due) => 0,
             // Otherwise two nodes that do not reach each other would go on to scrape at the same moment.
-            LastScrape::Elsewhere => self.nodes.position().max(1),
-            LastScrape::None | LastScrape::TakenFrom(_) => self.nodes.position(),
+            LastScrape::Elsewhere => self.place(due).max(1),
+            _ => self.place(due),
         };
         let wait_ms = (i64::from(turns_before) * self.timing.stagger_ms()).min(self.timing.interval_ms / 2);
         round.at_ms.unwrap_or(due + self.timing.delay_ms + wait_ms)
     }
 
     /// The turn of this node in a round that is waiting or inquiring.
-    fn turn(&self, round: &Round<S>) -> ScrapePriority {
-        match (&round.scrape, &self.last) {
-            (Some(_), _) => ScrapePriority::Yielded(self.nodes.position()),
-            (None, LastScrape::Own) => ScrapePriority::Leading,
-            (None, _) => ScrapePriority::Holder(self.nodes.position()),
+    fn turn(&self, due: i64, round: &Round<S>) -> ScrapePriority {
+        match &round.scrape {
+            Some(_) => ScrapePriority::Yielded(self.nodes.position()),
+            None if self.leads(due) => ScrapePriority::Leading,
+            None => ScrapePriority::Holder(self.place(due)),
         }
     }
 }

@@ -13,6 +13,8 @@ use crate::scrape_handover::HandoverTarget;
 const VOTERS: usize = 3;
 /// Number of nodes after the holders that may get a scrape in their place.
 const SUBSTITUTES: usize = 2;
+/// Number of nodes in rank among which a new holder looks for the one that has made the last scrape.
+const FORMER_HOLDERS: usize = 8;
 /// Number of slots for scrapes without a majority: all but the first, and the last, which is that of remote read.
 const RESERVE_SLOTS: usize = ReplicaSlot::MAX as usize - 2;
 
@@ -24,6 +26,8 @@ pub struct TargetNodes {
     pub(super) holders: Vec<String>,
     /// They get a scrape, in this order, while it has fewer than `copies`.
     pub(super) substitutes: Vec<String>,
+    /// The other nodes that may have been holders before nodes joined.
+    pub(super) former_holders: Vec<String>,
     pub(super) copies: usize,
     /// Dead nodes stay voters, because they may be alive behind a partition. So both sides have the same ones.
     pub(super) voters: Vec<String>,
@@ -59,6 +63,9 @@ impl TargetNodes {
         members.retain(|member| member.is_alive());
         let copies = usize::from(replicas);
         let ranked = names(&members, copies + SUBSTITUTES);
+        let mut former_holders =
+            if members.len() > copies + 1 { names(&members, FORMER_HOLDERS) } else { Vec::new() };
+        former_holders.retain(|name| *name != view.me);
         let holder = |(slot, name): (u8, &String)| moves.holder(key, ReplicaSlot(slot), name).to_owned();
         let holders = Vec::from_iter((0..replicas).zip(&ranked).map(holder));
         let mut substitutes = Vec::new();
@@ -68,7 +75,7 @@ impl TargetNodes {
             }
         }
         let reserve_slot = ReplicaSlot(1 + rank as u8);
-        Self { me: view.me.clone(), holders, substitutes, copies, voters, reserve_slot }
+        Self { me: view.me.clone(), holders, substitutes, former_holders, copies, voters, reserve_slot }
     }
 
     /// The position of this node among the holders. One that is handing the target over comes after them.

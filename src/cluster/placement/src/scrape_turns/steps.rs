@@ -52,7 +52,7 @@ impl<S: Clone> ScrapeTurns<S> {
             {
                 self.last = LastScrape::None;
             }
-            let action = self.step(now_ms, &mut round, is_away);
+            let action = self.step(now_ms, (due, &mut round), is_away);
             self.rounds.insert(due, round);
             if let Some(action) = action {
                 return Some((due, action));
@@ -101,10 +101,10 @@ impl<S: Clone> ScrapeTurns<S> {
     fn step(
         &mut self,
         now_ms: i64,
-        round: &mut Round<S>,
+        (due, round): (i64, &mut Round<S>),
         is_away: &dyn Fn(&str) -> bool,
     ) -> Option<TurnAction<S>> {
-        let turn = self.turn(round);
+        let turn = self.turn(due, round);
         let (stage, action) = match (&mut round.stage, &round.scrape) {
             (Stage::Waiting, _) => {
                 let mut nodes = self.possible_scrapers(turn);
@@ -151,6 +151,12 @@ impl<S: Clone> ScrapeTurns<S> {
         if let ScrapePriority::Holder(_) = turn {
             // It was a holder before this one joined, or has the scrape of an owner that this one does not reach.
             nodes.extend(self.nodes.substitutes.first().cloned());
+        }
+        if self.past.is_empty() || self.last == LastScrape::Elsewhere {
+            // Several nodes have joined, and only the one that has made the last scrape knows which series end.
+            nodes.extend(Vec::from_iter(
+                self.nodes.former_holders.iter().filter(|node| !nodes.contains(node)).cloned(),
+            ));
         }
         if let LastScrape::TakenFrom(node) = &self.last
             && !nodes.contains(node)

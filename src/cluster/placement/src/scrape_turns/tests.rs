@@ -42,6 +42,8 @@ struct World {
     /// Whether connections to the target that are cut hang, instead of being refused.
     hangs: bool,
     lacks_call: Option<usize>,
+    /// The nodes whose password the target does not take.
+    refused: Vec<usize>,
     is_connected: [bool; 3],
     /// By scheduled time: the nodes whose requests the target has got, and what each node has stored.
     requests: BTreeMap<i64, Vec<usize>>,
@@ -99,7 +101,15 @@ impl World {
                 let substitutes = Vec::from_iter(voters[2..].iter().filter(|other| **other != name).cloned());
                 let holders = voters[..2].to_vec();
                 let reserve_slot = ReplicaSlot(1 + node as u8);
-                let nodes = TargetNodes { me: name, holders, substitutes, copies: 2, voters, reserve_slot };
+                let nodes = TargetNodes {
+                    me: name,
+                    holders,
+                    substitutes,
+                    copies: 2,
+                    voters,
+                    reserve_slot,
+                    ..Default::default()
+                };
                 self.nodes[node].schedule(nodes, TIMING, (now / 10_000 + 1) * 10_000);
             }
             Event::Inquiry(peers, turn) => {
@@ -133,6 +143,9 @@ impl World {
                 }
             }
             Event::Inquired(progress) => self.nodes[node].inquired(now, due, progress),
+            Event::Fetched((number, true)) if self.refused.contains(&node) => {
+                self.nodes[node].refused(now, due, (number, false));
+            }
             Event::Fetched(scrape) => self.nodes[node].fetched(now, due, scrape, scrape.1),
             Event::Offered(reply) => self.nodes[node].offered(now, due, reply),
             Event::Stored => self.nodes[node].stored(),
@@ -239,6 +252,19 @@ proptest! {
     }
 
     #[test]
+    fn a_target_stays_with_the_holder_that_it_does_not_refuse_and_few_requests_are_repeated(
+        (order, random, refused) in (order(), random(), 1usize..3),
+    ) {
+        let random = random.into_iter().map(|number| number % 2_000).collect();
+        let world = World { refused: order[..refused].to_vec(), ..World::new(order, random) }.run();
+        for due in dues() {
+            let stored = Vec::from_iter(world.stored[&due].iter().map(|(_, slot, scrape)| (*slot, scrape.1)));
+            prop_assert_eq!(stored, vec![(0, refused == 1); 2], "{}", due);
+        }
+        prop_assert!(dues().map(|due| world.requests[&due].len()).sum::<usize>() <= dues().count() + 2);
+    }
+
+    #[test]
     fn a_slot_never_has_two_scrapes_of_an_interval(
         (order, random, hangs) in (order(), random(), any::<bool>()),
         latency_max in prop_oneof![Just(30), Just(400)],
@@ -339,6 +365,38 @@ fn a_scrape_goes_on_to_a_substitute_soon_and_the_silent_holder_need_not_wait() {
     }
     assert_eq!(offers, [("b".into(), 2_000, Progress::Pending), ("c".into(), 5_000, Progress::Stuck)]);
     assert_eq!([12_000, 12_040].map(|now| turns.is_storage_behind(now)), [false, true]);
+}
+
+#[test]
+fn of_two_nodes_the_one_whose_clock_is_behind_takes_all_scrapes_and_makes_none() {
+    let holders = vec!["a".to_owned(), "b".to_owned()];
+    let nodes =
+        TargetNodes { me: "a".into(), voters: holders.clone(), holders, copies: 2, ..Default::default() };
+    let mut turns = ScrapeTurns::new(TIMING);
+    turns.schedule(nodes, TIMING, 30_000);
+    for due in (30_000..END_MS).step_by(10_000) {
+        assert_eq!(turns.answer_offer(due - 25_000, due, "b", ReplicaSlot(0), ()), OfferReply::Taken);
+        assert_eq!(turns.poll(due - 25_000, &|_| false), Some((due, TurnAction::Store(ReplicaSlot(0), ()))));
+        turns.stored();
+        assert_eq!(turns.poll(due - 15_001, &|_| false), None);
+    }
+}
+
+#[test]
+fn a_new_holder_asks_the_former_ones_until_it_has_taken_a_scrape() {
+    let (holders, former_holders) = (vec!["a".to_owned()], vec!["far".to_owned()]);
+    let mut turns = ScrapeTurns::<()>::new(TIMING);
+    turns.schedule(
+        TargetNodes { me: "a".into(), holders, former_holders, ..Default::default() },
+        TIMING,
+        10_000,
+    );
+    for due in [10_000, 20_000] {
+        let inquiry = TurnAction::Inquire(vec!["far".to_owned()], ScrapePriority::Holder(0));
+        assert_eq!(turns.poll(due + 600, &|_| false), Some((due, inquiry)));
+        turns.inquired(due + 600, due, Progress::Done);
+        assert_eq!(turns.poll(due + 600, &|_| false), Some((due, TurnAction::Skip)));
+    }
 }
 
 #[test]

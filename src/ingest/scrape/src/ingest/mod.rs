@@ -144,6 +144,8 @@ pub struct ScrapeFailure {
     pub cause: String,
     /// The limit that the scrape has exceeded.
     pub limit: Option<ScrapeLimit>,
+    /// Whether another node may succeed although the target has got the request: it has refused the login, or its response was too slow on the way.
+    pub may_be_of_node: bool,
 }
 
 /// A limit of a job, which fails a scrape.
@@ -161,14 +163,14 @@ pub enum ScrapeLimit {
 
 impl ScrapeLimit {
     pub(crate) fn exceeded(self, cause: String) -> ScrapeFailure {
-        ScrapeFailure { cause, limit: Some(self) }
+        ScrapeFailure { limit: Some(self), ..cause.into() }
     }
 }
 
 impl ScrapeFailure {
     /// A scrape that got no body. `too_big`: whether the body exceeded its size limit.
     pub fn of_fetch(cause: String, too_big: bool) -> Self {
-        Self { cause, limit: too_big.then_some(ScrapeLimit::BodySize) }
+        Self { limit: too_big.then_some(ScrapeLimit::BodySize), ..cause.into() }
     }
 
     /// Whether the body exceeded its size limit.
@@ -179,7 +181,7 @@ impl ScrapeFailure {
 
 impl From<String> for ScrapeFailure {
     fn from(cause: String) -> Self {
-        Self { cause, limit: None }
+        Self { cause, limit: None, may_be_of_node: false }
     }
 }
 
