@@ -58,7 +58,8 @@ async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(
     let questions = Vec::from_iter(peers.iter().map(|m| open.lock().question(&m.name)));
     let mut asked = Vec::new();
     for (peer, (batch, hashes)) in peers.iter().zip(questions) {
-        let request = HoldingsRequest { tenant: None, is_up: true, batch };
+        let partial_scrapes = storage.heads.partial_scrapes.of(&hashes);
+        let request = HoldingsRequest { tenant: None, is_up: true, batch, partial_scrapes };
         asked.push(async move { (*peer, ask(setup, peer, request).await, hashes) });
     }
     let answers = futures::future::join_all(asked).await;

@@ -3,12 +3,15 @@
 //! `koios_compact::series_holdings` says what counts as held. Only raw blocks of Koios are compared. Bound: one batch at
 //! a time.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{Block, BlockMeta};
 use koios_bucket_compaction::LocalBucket;
-use koios_compact::series_holdings::{LackingSamples, SERIES_MAX, SeriesBatch, UP};
+use koios_compact::series_holdings::{
+    LackingSamples, SERIES_MAX, SampleRank, SeriesBatch, UP, ranked_samples,
+};
 use koios_model::{METRIC_NAME, Matcher};
 use koios_node_storage::NodeStorage;
 use koios_scheduler::ComputePool;
@@ -114,7 +117,12 @@ impl Question<'_> {
             if made.batch.is_empty() {
                 continue;
             }
-            let request = &HoldingsRequest { tenant: self.tenant.clone(), is_up: false, batch: made.batch };
+            let request = &HoldingsRequest {
+                tenant: self.tenant.clone(),
+                is_up: false,
+                batch: made.batch,
+                partial_scrapes: BTreeMap::new(),
+            };
             let mut asked = Vec::new();
             for (target, error) in self.targets.iter().zip(&mut errors) {
                 asked.push(async move {
@@ -146,7 +154,14 @@ pub(crate) async fn answer(
         let matchers = head_matchers(request.tenant.as_deref(), request.is_up);
         for head in heads {
             for (hash, chunks) in head.select_by_hash(&matchers, &|hash| lacking.wanted(hash))? {
-                lacking.add_chunks(hash, &chunks)?;
+                let Some(times) = lacking.wanted(hash) else { continue };
+                let mut held = ranked_samples(&chunks, times, true)?;
+                for (t, rank) in held.iter_mut().filter(|_| request.is_up) {
+                    if node.heads.partial_scrapes.lacks_series(hash, *t, request.partial_scrapes.get(&hash)) {
+                        *rank = SampleRank::VALUE.min(*rank);
+                    }
+                }
+                lacking.add_samples(hash, &held);
             }
         }
         // The head is read before the list of blocks: samples that leave it are in a block by then.

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use koios_heads::local_push::to_push_reason;
+use koios_heads::partial_scrapes::PartialScrapes;
 use koios_heads::shard_routing::RoutedWrites;
 use koios_heads::{
     ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardWriter, WriteKey, WriteResult,
@@ -59,6 +60,8 @@ pub struct WriterSetup {
     pub account: koios_remote_api::SampleAccount,
     /// Which new series the shards take.
     pub series_limit: Arc<koios_tsdb::SeriesLimit>,
+    /// Gets the scrapes of which they have refused some.
+    pub partial_scrapes: Arc<PartialScrapes>,
     /// For parsing large scrapes.
     pub pool: koios_scheduler::ComputePool,
 }
@@ -158,6 +161,11 @@ impl ScrapeWriter {
         if let Some(up) = reports.first_mut() {
             if stored.is_err() || me.refused.contains_key(&RejectReason::SeriesLimit) {
                 up.v = 0.0;
+            }
+            let refused: u64 =
+                me.refused.iter().filter(|(why, _)| why.refuses_series()).map(|(_, n)| n).sum();
+            if refused > 0 {
+                me.setup.partial_scrapes.record(me.state.labels_of(up.series).hash64(), up.t, refused);
             }
             me.batch = reports;
             let (back, written) = me.write(None).await?;

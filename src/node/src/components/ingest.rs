@@ -299,6 +299,7 @@ impl IngestComponents {
             router: Box::new(self.router.clone()),
             account: self.runtime.accounts.open("scrape", ""),
             series_limit: self.series_limit.clone(),
+            partial_scrapes: self.heads.partial_scrapes.clone(),
             pool: self.runtime.pool.for_work(Work::Scrape),
         }
     }

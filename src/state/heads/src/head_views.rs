@@ -17,6 +17,7 @@ use koios_telemetry::MetricWriter;
 use koios_tsdb::{self as tsdb, HeadState, HeadStats, HeadView, SeriesExemplars};
 
 use crate::head_metrics::WalMetrics;
+use crate::partial_scrapes::PartialScrapes;
 use crate::push_activity::PushActivity;
 
 /// Values per shard among which `largest_value` looks for the largest sum.
@@ -41,6 +42,8 @@ pub struct HeadViews {
     pub arrivals: OnceLock<Arc<ArrivalLog>>,
     /// Whether samples are being pushed.
     pub pushes: Arc<PushActivity>,
+    /// The scrapes of which the shards have refused series.
+    pub partial_scrapes: Arc<PartialScrapes>,
     views: Vec<ArcSwapOption<HeadView>>,
 }
 
@@ -51,6 +54,7 @@ impl HeadViews {
             wal_metrics: WalMetrics::default(),
             arrivals: OnceLock::new(),
             pushes: Arc::default(),
+            partial_scrapes: Arc::default(),
             views: (0..shards).map(|_| ArcSwapOption::empty()).collect(),
         }
     }

@@ -363,8 +363,12 @@ impl Shard {
     }
 
     fn create(&mut self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Result<CellId, RejectReason> {
-        self.table.counted.try_add(labels)?;
-        let cell = self.table.allocate(self.next_id, hash);
+        if self.table.is_in_other_slot(slot, hash) {
+            self.table.counted.try_add_slot(labels)?;
+        } else {
+            self.table.counted.try_add(labels)?;
+        }
+        let cell = self.table.allocate(self.next_id, slot, hash);
         self.next_id += 1;
         self.staged.pending.push(PendingSeries { cell, slot, labels: labels.clone() });
         Ok(cell)
@@ -401,7 +405,7 @@ impl Shard {
             self.table.hot[cell].undo(before);
         }
         for p in self.staged.pending.drain(..).rev() {
-            self.table.release(p.cell);
+            self.table.release(p.cell, p.slot);
             self.next_id -= 1;
         }
         self.staged.samples.clear();
