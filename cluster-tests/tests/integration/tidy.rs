@@ -81,7 +81,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("node-storage", 7, &["heads"]),
     ("bucket-compaction", 7, &["node-storage", "status"]),
     ("deletion", 7, &["bucket-compaction", "heads", "node-storage"]),
-    ("block-copies", 7, &["bucket-compaction", "deletion", "node-storage"]),
+    ("block-copies", 7, &["bucket-compaction", "deletion", "heads", "node-storage"]),
     ("wal-archive", 7, &["deletion", "node-storage"]),
     ("block-upload", 7, &["bucket-compaction", "heads", "node-storage"]),
     ("node-bucket", 7, &["node-storage", "wal-archive"]),

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_block_copies::holdings::{self, head_matchers};
+use koios_block_copies::holdings;
 use koios_block_copies::open_scrapes::{OpenScrapes, PeerContact, ScrapeRound};
 use koios_block_copies::protocol::HoldingsRequest;
 use koios_block_copies::{CopyError, Holdings, SecondCopies};
 use koios_cluster::Member;
-use koios_compact::series_holdings::{SampleRank, ranked_samples};
 use koios_ledger::Event;
 use koios_runtime::next_tick;
 use parking_lot::Mutex;
@@ -49,7 +48,7 @@ async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(
     let late_ms = (setup.scrape_late_ms)();
     let lag_ms = setup.scrape_lag_ms();
     // A node that is alone has declared all that it scrapes.
-    let scrapes = if peers.is_empty() { Vec::new() } else { new_scrapes(setup, open).await? };
+    let scrapes = if peers.is_empty() { Vec::new() } else { holdings::new_scrapes(storage, open).await? };
     // After the head was read: only then is it certain that the copy of a declared range has these scrapes.
     let declared = setup.ledger().lock().declared();
     let round = ScrapeRound { now_ms, late_ms, lag_ms, declared: &declared };
@@ -81,30 +80,6 @@ async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(
     setup.ledger().apply(Event::ScrapesCompared { due: &due, recent: &recent, until });
     setup.ledger().publish(&setup.gossip);
     Ok(())
-}
-
-/// The samples of `up` that are not added yet.
-async fn new_scrapes(
-    setup: &SecondCopies,
-    open: &Arc<Mutex<OpenScrapes>>,
-) -> Result<Vec<(u64, (i64, SampleRank))>, CopyError> {
-    let storage = &setup.placement.storage;
-    let heads = storage.heads.all().map_err(CopyError::storage)?;
-    let open = open.clone();
-    let read = move || {
-        let open = open.lock();
-        let mut scrapes = Vec::new();
-        let times = |hash| (open.next_time(hash), i64::MAX);
-        for head in heads {
-            for (hash, chunks) in
-                head.select_by_hash(&head_matchers(None, true), &|hash| Some(times(hash)))?
-            {
-                scrapes.extend(ranked_samples(&chunks, times(hash), true)?.into_iter().map(|s| (hash, s)));
-            }
-        }
-        Ok::<_, koios_tsdb::TsdbError>(scrapes)
-    };
-    storage.pool.run(read).await?.map_err(CopyError::storage)
 }
 
 /// `None` if the peer does not answer.

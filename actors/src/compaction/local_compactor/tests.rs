@@ -254,6 +254,7 @@ async fn coarse_blocks_outlive_raw_ones_by_the_retention_of_resolutions() {
 #[actix::test]
 async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     let bench = Bench::open(five_blocks(), Retention::default(), Duration::ZERO).await;
+    bench.refresh().await;
     let sets = vec![vec![Matcher::equal("__name__", "a"), Matcher::equal("replica", "")]];
     let touched = bench.delete(&sets, (RANGE / 2, 3 * RANGE / 2 - STEP)).await;
     assert_eq!(touched, 2, "one series in two blocks");

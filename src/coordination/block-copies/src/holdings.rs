@@ -17,9 +17,11 @@ use koios_node_storage::NodeStorage;
 use koios_scheduler::ComputePool;
 use koios_store::own_blocks::tenant_of;
 use koios_tenant::STORED_LABEL;
+use parking_lot::Mutex;
 
 use crate::compared_series::ComparedSeries;
 use crate::error::CopyError;
+use crate::open_scrapes::OpenScrapes;
 use crate::protocol::{CopyTarget, Holdings, HoldingsRequest};
 
 /// Whether a block is compared by its samples. Others are compared by their ids.
@@ -28,9 +30,35 @@ pub fn is_compared(meta: &BlockMeta) -> bool {
 }
 
 /// Selects the series of a tenant in a head, or only their `up`.
-pub fn head_matchers(tenant: Option<&str>, is_up: bool) -> Vec<Matcher> {
+pub(crate) fn head_matchers(tenant: Option<&str>, is_up: bool) -> Vec<Matcher> {
     let name = is_up.then(|| Matcher::equal(METRIC_NAME, UP));
     name.into_iter().chain([Matcher::equal(STORED_LABEL, tenant.unwrap_or_default())]).collect()
+}
+
+/// The samples of `up` that are not added yet.
+///
+/// # Errors
+/// When the head is not open, or the compute pool is full.
+pub async fn new_scrapes(
+    storage: &NodeStorage,
+    open: &Arc<Mutex<OpenScrapes>>,
+) -> Result<Vec<(u64, (i64, SampleRank))>, CopyError> {
+    let heads = storage.heads.all().map_err(CopyError::storage)?;
+    let open = open.clone();
+    let read = move || {
+        let open = open.lock();
+        let mut scrapes = Vec::new();
+        let times = |hash| (open.next_time(hash), i64::MAX);
+        for head in heads {
+            for (hash, chunks) in
+                head.select_by_hash(&head_matchers(None, true), &|hash| Some(times(hash)))?
+            {
+                scrapes.extend(ranked_samples(&chunks, times(hash), true)?.into_iter().map(|s| (hash, s)));
+            }
+        }
+        Ok::<_, koios_tsdb::TsdbError>(scrapes)
+    };
+    storage.pool.run(read).await?.map_err(CopyError::storage)
 }
 
 /// Runs work on a block on the compute pool.
