@@ -17,13 +17,15 @@ struct Cluster {
     dir: PathBuf,
     exporter: Exporter,
     nodes: Vec<Node>,
+    /// Whether `metric_relabel_configs` sets the label `version`, so that all versions have the same targets.
+    is_relabelled: bool,
 }
 
 impl Cluster {
     /// Two nodes with the version `first`.
-    async fn start(dir: &Path) -> Self {
+    async fn start(dir: &Path, is_relabelled: bool) -> Self {
         let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
-        let mut cluster = Self { dir: dir.to_owned(), exporter, nodes: Vec::new() };
+        let mut cluster = Self { dir: dir.to_owned(), exporter, nodes: Vec::new(), is_relabelled };
         for _ in 0..2 {
             cluster.add("first").await;
         }
@@ -32,12 +34,13 @@ impl Cluster {
     }
 
     fn write(&self, node: usize, version: &str) -> PathBuf {
-        let group = |n| {
-            format!("{{targets: ['{}'], labels: {{instance: t{n}, version: {version}}}}}", self.exporter.addr)
-        };
+        let rule = format!("{{target_label: version, replacement: {version}}}");
+        let key = if self.is_relabelled { "metric_relabel_configs" } else { "relabel_configs" };
+        let group = |n| format!("{{targets: ['{}'], labels: {{instance: t{n}}}}}", self.exporter.addr);
         let groups = Vec::from_iter((0..TARGETS).map(group)).join(", ");
-        let text =
-            format!("scrape_configs: [{{job_name: shop, scrape_interval: 1s, static_configs: [{groups}]}}]");
+        let text = format!(
+            "scrape_configs: [{{job_name: shop, scrape_interval: 1s, static_configs: [{groups}], {key}: [{rule}]}}]"
+        );
         let file = self.dir.join(format!("n{node}.yml"));
         fs::write(&file, text).expect("a file");
         file
@@ -64,7 +67,7 @@ impl Cluster {
 
     /// Waits until each target has had three scrapes in a row with this version. Returns the time.
     async fn until_scraped(&self, version: &str) -> f64 {
-        let query = format!("count(count_over_time(up{{version='{version}'}}[4s]) >= 3)");
+        let query = format!("count(count_over_time(probe_value{{version='{version}'}}[4s]) >= 3)");
         // The samples of a node that has crashed are missing until it is back.
         let count = async || {
             let time = format!("{:.3}", now());
@@ -80,7 +83,7 @@ impl Cluster {
 
     /// The highest number of targets at any moment since then.
     async fn most_targets(&self, since: f64) -> f64 {
-        let query = format!("max_over_time(count(up)[{:.0}s:100ms])", now() - since);
+        let query = format!("max_over_time(count(probe_value)[{:.0}s:100ms])", now() - since);
         until("a whole answer", TIMEOUT, || async { self.api().number(&query, now() - 1.0).await }).await
     }
 
@@ -96,7 +99,7 @@ async fn reload(node: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_series_of_a_new_node_end_while_it_is_away_and_when_its_change_is_taken_back() {
     let dir = scratch();
-    let mut cluster = Cluster::start(dir.path()).await;
+    let mut cluster = Cluster::start(dir.path(), false).await;
     let since = now();
     cluster.add("second").await;
     cluster.until_scraped("second").await;
@@ -121,9 +124,22 @@ async fn the_series_of_a_new_node_end_while_it_is_away_and_when_its_change_is_ta
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relabelled_series_of_a_trial_end_also_for_targets_that_its_node_hands_back() {
+    let dir = scratch();
+    let mut cluster = Cluster::start(dir.path(), true).await;
+    cluster.add("first").await;
+    let since = now();
+    for version in ["second", "first"] {
+        cluster.reload(2, version).await;
+        cluster.until_scraped(version).await;
+    }
+    assert_eq!(cluster.most_targets(since).await, TARGETS as f64);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_starts_with_a_replaced_version_leaves_its_targets_out() {
     let dir = scratch();
-    let mut cluster = Cluster::start(dir.path()).await;
+    let mut cluster = Cluster::start(dir.path(), false).await;
     for version in ["second", "third"] {
         cluster.reload(0, version).await;
         cluster.until_scraped(version).await;

@@ -293,6 +293,7 @@ impl ScrapePool {
             lingering,
             ending,
             known,
+            times: self.times.clone(),
             external_host,
         });
     }

@@ -58,6 +58,8 @@ pub struct JobTargets {
     pub ending: Vec<Arc<ActiveTarget>>,
     /// All targets that service discovery found.
     pub known: Arc<TargetSet>,
+    /// When they begin.
+    pub times: Arc<koios_versions::JobTimes>,
     /// Name of this machine in `globalUrl`.
     pub external_host: String,
 }

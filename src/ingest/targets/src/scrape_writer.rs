@@ -178,6 +178,11 @@ impl ScrapeWriter {
         Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
     }
 
+    /// Whether its last scrape was parsed with these settings.
+    pub fn has_settings(&self, settings: &IngestSettings) -> bool {
+        self.state.settings() == settings
+    }
+
     fn is_change(&self, sample: &ScrapedSample) -> bool {
         is_stale(sample.v) || Some(sample.series) == self.state.series_added()
     }

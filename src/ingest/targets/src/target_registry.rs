@@ -66,9 +66,10 @@ impl TargetRegistry {
         Some(self.jobs.lock().get(job)?.config.clone())
     }
 
-    /// A target that service discovery has found, whichever nodes hold it.
-    pub(crate) fn known_target(&self, job: &str, key: u64) -> Option<Target> {
-        let known = self.jobs.lock().get(job)?.known.clone();
+    /// A target that service discovery has found and that has begun before `due`, whichever nodes hold it.
+    pub(crate) fn known_target(&self, job: &str, key: u64, due: i64) -> Option<Target> {
+        let has_begun = |job: &&JobTargets| job.times.begins.get(&key).is_none_or(|begin_ms| *begin_ms < due);
+        let known = self.jobs.lock().get(job).filter(has_begun)?.known.clone();
         known.active.iter().find(|target| target.key == key).cloned()
     }
 
@@ -267,7 +268,15 @@ mod tests {
         let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
         assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
         let (lingering, ending, known, external_host) = Default::default();
-        JobTargets { config: config.into(), active: vec![target], lingering, ending, known, external_host }
+        JobTargets {
+            config: config.into(),
+            active: vec![target],
+            lingering,
+            ending,
+            known,
+            times: Arc::default(),
+            external_host,
+        }
     }
 
     #[test]

@@ -178,10 +178,7 @@ impl Scraper {
                 }));
             }
             TurnAction::Store(slot, scrape) => self.store(due, slot, scrape, ctx),
-            TurnAction::Skip => {
-                self.advance(due, false);
-                self.active.stored.store(due, Ordering::Release);
-            }
+            TurnAction::Skip => self.skip(due, ctx),
         }
     }
 }

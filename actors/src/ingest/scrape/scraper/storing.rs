@@ -11,6 +11,7 @@ use koios_scrape::write_time;
 use koios_targets::scrape_exchange::{Changes, Scrape};
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
+use tokio::sync::watch;
 
 use super::{EndSeries, Scraper};
 
@@ -136,16 +137,29 @@ impl Scraper {
         self.active.status.lock().update(due, seconds, &report);
     }
 
+    /// Only other nodes have this scrape. If it is the first with new settings, they do not know the series that end with it.
+    pub(super) fn skip(&mut self, due: i64, ctx: &mut Context<Self>) {
+        self.advance(due, false);
+        self.active.stored.store(due, Ordering::Release);
+        if self.writer.as_ref().is_some_and(|writer| !writer.has_settings(&self.settings)) {
+            self.write_markers(due, None, ctx);
+        }
+    }
+
     /// Writes the staleness markers of a removed target.
     pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
-        let Some(EndSeries(end, pending)) = self.end.take_if(|_| self.writer.is_some()) else { return };
+        if let Some(EndSeries(end, pending)) = self.end.take_if(|_| self.writer.is_some()) {
+            self.write_markers(end.time(self.last_due), Some(pending), ctx);
+        }
+    }
+
+    fn write_markers(&mut self, at: i64, pending: Option<watch::Receiver<()>>, ctx: &mut Context<Self>) {
         let Some(writer) = self.writer.take() else { return };
-        let work = writer.end(end.time(self.last_due));
-        ctx.spawn(work.into_actor(self).map(move |ended, _, _| {
+        ctx.spawn(writer.end(at).into_actor(self).map(move |ended, _, _| {
             drop(pending);
             let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
             if let Err(err) = ended {
-                tracing::warn!(err, "could not write stale markers for a removed target");
+                tracing::warn!(err, "could not write stale markers for a removed or changed target");
             }
         }));
     }

@@ -59,12 +59,18 @@ impl<S: Clone> ScrapeTurns<S> {
             Some(Stage::Offering { .. } | Stage::Decided { .. }) => OfferReply::Declined,
             _ if self.is_past(due) || is_early || self.rounds.len() > 2 * REMEMBERED => OfferReply::Declined,
             None if self.is_stopped => OfferReply::NoTarget,
+            _ if self.begins_after(due) => OfferReply::NoTarget,
             _ => {
                 self.rounds.insert(due, Round::of_peer(slot, Some(scrape)));
                 self.last = LastScrape::TakenFrom(from.to_owned());
                 OfferReply::Taken
             }
         }
+    }
+
+    /// Whether a scrape is of the version before that of this node, which would make other series of it. Without a known beginning none is.
+    fn begins_after(&self, due: i64) -> bool {
+        due < *self.times.start() && *self.times.start() < i64::MAX
     }
 
     /// Whether the scrape does not get through to a peer, although small calls do. That peer must scrape while it still can.

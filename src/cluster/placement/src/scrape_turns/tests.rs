@@ -400,6 +400,17 @@ fn a_new_holder_asks_the_former_ones_until_it_has_taken_a_scrape() {
 }
 
 #[test]
+fn a_scrape_from_before_a_known_beginning_is_not_taken() {
+    for (first_ms, reply) in
+        [(10_000, OfferReply::Taken), (10_001, OfferReply::NoTarget), (i64::MAX, OfferReply::Taken)]
+    {
+        let mut turns = ScrapeTurns::new(TIMING);
+        turns.limit_times(first_ms..=i64::MAX);
+        assert_eq!(turns.answer_offer(10_050, 10_000, "b", ReplicaSlot(0), ()), reply);
+    }
+}
+
+#[test]
 fn no_scrape_begins_during_a_pause() {
     let mut turns = ScrapeTurns::<()>::new(TIMING);
     turns.schedule(TargetNodes::default(), TIMING, 10_000);

@@ -263,8 +263,9 @@ impl ScrapeLoopState {
         }
     }
 
+    /// Those of the last scrape.
     #[inline]
-    fn settings(&self) -> &IngestSettings {
+    pub fn settings(&self) -> &IngestSettings {
         &self.cache.labeller().settings
     }
 

@@ -75,7 +75,7 @@ impl ScrapeExchange {
 
     /// Begins to take the scrapes of a target that this node knows and does not hold.
     fn substitute(&self, header: &OfferHeader) -> Option<Arc<SharedTurns>> {
-        let target = self.setup.registry.known_target(&header.job, header.key.0)?;
+        let target = self.setup.registry.known_target(&header.job, header.key.0, header.due)?;
         let shared = self.open(&target);
         let substitution = Substitution { target, _turns: shared.clone() };
         self.substitutions.lock().entry(header.job.clone()).or_default().push(substitution);
