@@ -22,11 +22,11 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Two nodes with the version `first`.
-    async fn start(dir: &Path, is_relabelled: bool) -> Self {
+    /// Nodes with the version `first`.
+    async fn start(dir: &Path, nodes: usize, is_relabelled: bool) -> Self {
         let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
         let mut cluster = Self { dir: dir.to_owned(), exporter, nodes: Vec::new(), is_relabelled };
-        for _ in 0..2 {
+        for _ in 0..nodes {
             cluster.add("first").await;
         }
         cluster.until_scraped("first").await;
@@ -99,7 +99,7 @@ async fn reload(node: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_series_of_a_new_node_end_while_it_is_away_and_when_its_change_is_taken_back() {
     let dir = scratch();
-    let mut cluster = Cluster::start(dir.path(), false).await;
+    let mut cluster = Cluster::start(dir.path(), 2, false).await;
     let since = now();
     cluster.add("second").await;
     cluster.until_scraped("second").await;
@@ -126,8 +126,7 @@ async fn the_series_of_a_new_node_end_while_it_is_away_and_when_its_change_is_ta
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relabelled_series_of_a_trial_end_also_for_targets_that_its_node_hands_back() {
     let dir = scratch();
-    let mut cluster = Cluster::start(dir.path(), true).await;
-    cluster.add("first").await;
+    let cluster = Cluster::start(dir.path(), 3, true).await;
     let since = now();
     for version in ["second", "first"] {
         cluster.reload(2, version).await;
@@ -137,9 +136,31 @@ async fn relabelled_series_of_a_trial_end_also_for_targets_that_its_node_hands_b
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_ends_the_series_of_its_last_process_after_a_stop_and_after_a_crash() {
+    let run = async |is_relabelled| {
+        let dir = scratch();
+        let mut cluster = Cluster::start(dir.path(), 1, is_relabelled).await;
+        let since = now();
+        for (version, is_crash) in [("second", false), ("third", true)] {
+            cluster.write(0, version);
+            if is_crash {
+                cluster.nodes[0].kill();
+            } else {
+                cluster.nodes[0].terminate();
+                assert!(cluster.nodes[0].wait(TIMEOUT).is_some_and(|status| status.success()));
+            }
+            cluster.nodes[0] = cluster.nodes[0].spec.start();
+            cluster.until_scraped(version).await;
+            until_equal(TARGETS as f64, async || Ok(cluster.most_targets(since).await)).await;
+        }
+    };
+    tokio::join!(run(false), run(true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_starts_with_a_replaced_version_leaves_its_targets_out() {
     let dir = scratch();
-    let mut cluster = Cluster::start(dir.path(), false).await;
+    let mut cluster = Cluster::start(dir.path(), 2, false).await;
     for version in ["second", "third"] {
         cluster.reload(0, version).await;
         cluster.until_scraped(version).await;

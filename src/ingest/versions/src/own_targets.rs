@@ -160,11 +160,11 @@ impl OwnTargets {
             let (key, job) = (state.mark.key, jobs.entry(state.mark.job.register).or_default());
             job.is_behind |=
                 state.mark.versions().any(|version| highest.get(&version.register) > Some(&version.rank));
-            // An idle node takes the scrapes of others for all that it will probably begin.
+            // An idle node takes the scrapes of others for all that it will probably go on with.
             let is_undecided =
                 now.activity == Activity::Idle && (state.begin_ms.is_none() || state.is_restored);
             let is_out = state.begin_ms.is_none() || state.end.is_some() || held.contains(&key);
-            if (is_undecided && state.is_outranked) || (!is_undecided && is_out) {
+            if (is_undecided && (state.is_outranked || state.is_alone)) || (!is_undecided && is_out) {
                 job.left_out.insert(key);
             } else {
                 job.ends.remove(&key);

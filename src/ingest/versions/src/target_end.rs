@@ -61,6 +61,12 @@ impl TargetEnd {
         }
     }
 
+    /// The same for series that no scraper knows. The next target may continue them also if it has their key.
+    pub(crate) fn of_stored_series(self, old: &TargetMark, new: &TargetMark) -> Self {
+        let delay_ms = if old.key == new.key { new.timeout_ms + STORING_MS } else { self.delay_ms };
+        Self { delay_ms, ..self }
+    }
+
     /// The same for a target that has begun after `begin_ms`. The one before it ends with its first scrape, so that must be made.
     pub(crate) fn after_first_scrape(self, old: &TargetMark, begin_ms: i64) -> Self {
         let first_ms =

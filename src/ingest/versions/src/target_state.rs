@@ -264,11 +264,11 @@ impl TargetState {
         let mut ends = Vec::new();
         for Conflict { distance, target } in conflicts {
             let later = target.ordered_begins().filter(|begin| *begin > (begin_ms, self.mark.id())).min();
-            ends.extend(
-                later.map(|(from_ms, id)| {
-                    (*distance, id, TargetEnd::before(&self.mark, &target.mark, from_ms))
-                }),
-            );
+            ends.extend(later.map(|(from_ms, id)| {
+                let end = TargetEnd::before(&self.mark, &target.mark, from_ms);
+                let is_stored = self.is_restored && !self.is_wanted();
+                (*distance, id, if is_stored { end.of_stored_series(&self.mark, &target.mark) } else { end })
+            }));
         }
         ends.retain_mut(|(_, conflict, end)| {
             let is_back = |(ms, id): &(i64, u64)| {

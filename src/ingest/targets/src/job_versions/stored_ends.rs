@@ -1,6 +1,7 @@
 //! Ends the series that an earlier process of this node has scraped, if another target has taken their place since.
 //!
-//! No scraper knows them, so they are found in the head: the series with the labels of the target and a sample of its last scrape.
+//! No scraper knows them, so they are found in the head: the series with the labels of the target whose newest sample is from
+//! before the start, and has a time of its schedule. Results of rules and series of other targets have other times.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use futures::StreamExt;
 use koios_heads::shard_routing::RoutedWrites;
 use koios_heads::{HeadViews, SampleWrite, ShardAffinity, WriteKey};
 use koios_model::{Matcher, stale_nan};
+use koios_scrape::next_due;
 use koios_tsdb::HeadView;
 use koios_versions::{TargetEnd, TargetMark};
 
@@ -25,31 +27,22 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// The markers of each target, with its key.
 fn markers(
     head: &HeadView,
-    ends: &HashMap<u64, (u64, TargetEnd)>,
+    ends: &HashMap<u64, Vec<(TargetMark, TargetEnd)>>,
 ) -> Result<Vec<(u64, Vec<SampleWrite>)>, Failure> {
+    let ups = head.idle_since_start(&[Matcher::equal("__name__", "up")])?;
+    let targets = ups.into_iter().map(|(_, up, _)| up.without(&["__name__", "__type__", "__unit__"]));
     let mut all = Vec::new();
-    for up in head.select(&[Matcher::equal("__name__", "up")], i64::MIN, i64::MAX)? {
-        let target = up.labels.without(&["__name__", "__type__", "__unit__"]);
-        let Some((&(key, end), last)) = ends.get(&target.hash64()).zip(up.chunks.last()) else { continue };
-        // If the same labels go on, the scrapes of this process are not those that end.
-        let before_ms = if end.continues_series() { end.time(i64::MIN) - 1 } else { last.max_time };
-        let samples = up.read(before_ms - LOOKBACK_MS_MAX, before_ms)?;
-        let Some((&last_ms, value)) = samples.times.last().zip(samples.values.last()) else { continue };
-        let t = end.time(last_ms);
-        if koios_model::is_stale(*value) || t - last_ms > LOOKBACK_MS_MAX {
-            continue;
+    for (hash, target) in HashMap::<_, _>::from_iter(targets.map(|target| (target.hash64(), target))) {
+        for (mark, end) in ends.get(&hash).into_iter().flatten() {
+            let matchers = Vec::from_iter(target.iter().map(|(name, value)| Matcher::equal(name, value)));
+            let is_scheduled = |t: &i64| next_due(mark.key, mark.interval_ms, t - 1) == *t;
+            let marker = |(slot, labels, last_ms): (_, _, Option<i64>)| {
+                let last_ms = last_ms.filter(is_scheduled)?;
+                let t = Some(end.time(last_ms)).filter(|t| t - last_ms <= LOOKBACK_MS_MAX)?;
+                Some(SampleWrite { series: WriteKey::Labels(slot, labels), t, v: stale_nan().into() })
+            };
+            all.push((mark.key, head.idle_since_start(&matchers)?.into_iter().filter_map(marker).collect()));
         }
-        let matchers = Vec::from_iter(target.iter().map(|(name, value)| Matcher::equal(name, value)));
-        let mut series = head.select(&matchers, last_ms, i64::MAX)?;
-        series.retain(|one| {
-            one.slot == up.slot && one.chunks.last().is_some_and(|chunk| chunk.max_time == last_ms)
-        });
-        let writes = series.into_iter().map(|one| SampleWrite {
-            series: WriteKey::Labels(one.slot, one.labels),
-            t,
-            v: stale_nan().into(),
-        });
-        all.push((key, writes.collect()));
     }
     Ok(all)
 }
@@ -60,8 +53,9 @@ pub(super) async fn write(
     writer: Arc<WriterSetup>,
     ends: Vec<(TargetMark, TargetEnd)>,
 ) {
-    let ends =
-        Arc::new(HashMap::from_iter(ends.into_iter().map(|(mark, end)| (mark.labels, (mark.key, end)))));
+    let mut by_labels = HashMap::<_, Vec<_>>::new();
+    ends.into_iter().for_each(|(mark, end)| by_labels.entry(mark.labels).or_default().push((mark, end)));
+    let ends = Arc::new(by_labels);
     let written = async {
         for head in heads.all()? {
             let ends = ends.clone();

@@ -5,7 +5,7 @@
 //!   and `repack` are parts of it, and `spill` moves closed chunks to disk. `locking` visits many series.
 //! - Reading: `isolation` decides which batches a reader sees, `view` and `found` run selects, and `label_values`
 //!   lists label names and values. `digest` and `classes` serve the comparison of copies between nodes.
-//! - `changes`, `exemplars`, `stats` and `totals`.
+//! - `changes`, `exemplars`, `start_times`, `stats` and `totals`.
 //!
 //! There is one writer, the shard, and any number of readers. The writer takes the lock of a series for one
 //! sample at a time, or to move its open chunk. Only the writer may wait for the lock of a series while it has that of
@@ -29,6 +29,7 @@ mod regular;
 mod repack;
 pub(crate) mod series;
 pub(crate) mod spill;
+pub(crate) mod start_times;
 mod stats;
 mod totals;
 pub(crate) mod view;

@@ -21,6 +21,7 @@ use super::index::HeadIndex;
 use super::isolation::{Isolation, IsolationReader, VisibleBatches};
 use super::open_chunk::OpenChunkCopies;
 use super::series::ChunkRule;
+use super::start_times::StartTimes;
 use super::stats::{Counters, HeadStats, series_by_value};
 use super::totals::HeadTotals;
 use crate::encodings::HeadEncodings;
@@ -48,6 +49,7 @@ pub struct HeadView {
     /// Held while a checkpoint is written, because two would use the same temporary file.
     pub(crate) checkpointing: Mutex<()>,
     pub(crate) changes: Mutex<HeadChanges>,
+    pub(crate) start_times: Mutex<StartTimes>,
     pub(super) keys: KnownClasses<4>,
     pub(super) classes: KnownClasses<1>,
     pub(super) targets: KnownClasses<1>,
@@ -111,6 +113,7 @@ impl HeadView {
             deletions: AtomicU64::new(0),
             checkpointing: Mutex::default(),
             changes: Mutex::default(),
+            start_times: Mutex::default(),
             keys: KnownClasses::default(),
             classes: KnownClasses::default(),
             targets: KnownClasses::default(),

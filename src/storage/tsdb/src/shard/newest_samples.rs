@@ -6,6 +6,8 @@
 //! `SeriesTable`. It is removed with the next truncation that is newer than its sample.
 
 use super::Shard;
+use crate::head::cell::NO_CELL;
+use crate::head::start_times::StartTimes;
 use crate::types::HeadValue;
 use crate::wal::histograms::{self, RawValue};
 use crate::wal::record::{NEWEST, encode_absolute};
@@ -25,6 +27,19 @@ impl Shard {
     /// Oldest time that the windows for late samples and for new series accept.
     pub(super) fn window_floor(&self) -> i64 {
         self.newest_time().saturating_sub(self.opts.block_range_ms / 2).min(self.out_of_order_floor())
+    }
+
+    /// Gives the view its `start_times`.
+    pub(super) fn publish_start_times(&self) {
+        let mut times = StartTimes::default();
+        for series in self.view.index.read().series.iter().filter(|series| series.cell != NO_CELL) {
+            let hot = &self.table.hot[series.cell];
+            let histogram = hot.is_histogram().then(|| self.table.histograms.get(&series.cell)).flatten();
+            let is_stale = histogram.map_or(koios_model::is_stale(hot.last_v), HeadValue::is_stale);
+            times.add(series.id, if is_stale { i64::MIN } else { hot.last_t });
+        }
+        times.add(self.next_id, i64::MIN);
+        *self.view.start_times.lock() = times;
     }
 
     /// The samples as frames for a checkpoint.

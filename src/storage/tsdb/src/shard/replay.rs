@@ -490,6 +490,7 @@ impl WalReplay {
         shard.syncer().set_oldest(oldest);
         report.series = shard.table.len() as u64;
         shard.view.counters.set_series(report.series);
+        shard.publish_start_times();
         if (!aliases.is_empty() || report.lost_data() || is_bound_ahead)
             && shard.replayed_dir == shard.wal_dir()
         {

@@ -32,6 +32,26 @@ fn flush(shard: &mut Shard, with_checkpoint: bool) {
 }
 
 #[test]
+fn series_without_a_sample_since_the_start_are_found_after_a_stop_and_after_a_crash() {
+    for is_flushed in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut shard = open_late(dir.path(), 0);
+        let values = [1.0, 1.0, koios_model::stale_nan()];
+        shard.append(&batch((0..3).map(|n| new_entry(n, NEWEST, values[n])))).unwrap();
+        shard.append(&batch([histogram(3, NEWEST - 1, 1.0)])).unwrap();
+        if is_flushed {
+            flush(&mut shard, true);
+        }
+        drop(shard);
+        let mut shard = open_late(dir.path(), 0);
+        shard.append(&batch([new_entry(1, NEWEST + 5, 1.0), new_entry(4, NEWEST - 1, 1.0)])).unwrap();
+        let found = shard.view().idle_since_start(&[koios_model::Matcher::equal("other", "")]).unwrap();
+        let times = Vec::from_iter(found.into_iter().map(|(.., t)| t));
+        assert_eq!(times, [Some(NEWEST), None, None, Some(NEWEST - 1), None], "{is_flushed}");
+    }
+}
+
+#[test]
 fn a_stop_changes_nothing_in_what_is_accepted() {
     for (window, with_checkpoint) in [0, 10_000, 120_000].into_iter().flat_map(|w| [(w, true), (w, false)]) {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
