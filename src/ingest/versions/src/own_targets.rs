@@ -156,6 +156,8 @@ impl OwnTargets {
                 .or_insert(version.rank);
         }
         let held = self.held_keys(now.now_ms);
+        let replaced = self.targets.values().filter(|state| state.is_restored && !state.is_wanted());
+        let changed_by_start: HashSet<_> = replaced.map(|state| state.mark.key).collect();
         for state in self.targets.values().filter(|state| state.is_wanted()) {
             let (key, job) = (state.mark.key, jobs.entry(state.mark.job.register).or_default());
             job.is_behind |=
@@ -164,7 +166,8 @@ impl OwnTargets {
             let is_undecided =
                 now.activity == Activity::Idle && (state.begin_ms.is_none() || state.is_restored);
             let is_out = state.begin_ms.is_none() || state.end.is_some() || held.contains(&key);
-            if (is_undecided && (state.is_outranked || state.is_alone)) || (!is_undecided && is_out) {
+            let differs = state.is_outranked || state.is_alone || changed_by_start.contains(&key);
+            if (is_undecided && differs) || (!is_undecided && is_out) {
                 job.left_out.insert(key);
             } else {
                 job.ends.remove(&key);
