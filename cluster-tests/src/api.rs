@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
+
+use crate::wait::until;
 
 /// A vector result: values as text, by labels as text.
 pub type Vector = BTreeMap<String, String>;
@@ -201,6 +203,23 @@ impl Api {
             .iter()
             .find(declares)
             .map_or(Ok(()), |n| Err(n.to_string()))
+    }
+
+    /// Waits until the WAL archive has all that the node has acknowledged, and says that no push has followed.
+    ///
+    /// That takes three rounds of the archiver: the first may have looked for pushes before the last one, the second
+    /// finds it, and the third finds none.
+    pub async fn until_archived(&self, timeout: Duration) {
+        for _ in 0..3 {
+            let since = Instant::now();
+            until("a round of the WAL archive", timeout, || async {
+                let elapsed = since.elapsed().as_secs_f64();
+                let lag = self.metric("koios_wal_archive_lag_seconds").await?;
+                let is_done = lag < elapsed && self.metric("koios_wal_archived_bytes_total").await? > 0.0;
+                is_done.then_some(()).ok_or_else(|| format!("lag {lag} after {elapsed}"))
+            })
+            .await;
+        }
     }
 
     /// Checks that the node knows exactly `count` nodes and all of them are ready, and that it takes requests.

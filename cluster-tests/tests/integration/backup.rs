@@ -65,14 +65,7 @@ async fn a_shared_bucket_brings_everything_back() {
     write("prometheus.yml", "koios: {storage: {wal_archive_interval: 200ms}}");
     let node = follow(machine, "Replace all nodes");
     fill(machine).await;
-    let (api, pushed) = (machine.api(), now());
-    until("the WAL is archived", TIMEOUT, || async {
-        let since = now() - pushed;
-        let lag = api.metric("koios_wal_archive_lag_seconds").await?;
-        let is_archived = api.metric("koios_wal_archived_bytes_total").await? > 0.0 && lag + 1.0 < since;
-        if is_archived { Ok(()) } else { Err(format!("lag {lag} after {since}")) }
-    })
-    .await;
+    machine.api().until_archived(TIMEOUT).await;
     lose(machine, node, &["data"]);
     follow(machine, "Back up a shared bucket");
     std::fs::remove_dir_all(machine.dir.join("bucket")).expect("the bucket");

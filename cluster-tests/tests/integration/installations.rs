@@ -48,14 +48,7 @@ async fn with_samples(spec: &NodeSpec, value: f64) -> Node {
     let node = start(spec).await;
     push(&node, "in_head", 0, value).await;
     push(&node, "never_deleted", 0, value).await;
-    let pushed = now();
-    until("the WAL is archived", TIMEOUT, || async {
-        let (since, api) = (now() - pushed, node.api());
-        let lag = api.metric("koios_wal_archive_lag_seconds").await?;
-        let is_archived = api.metric("koios_wal_archived_bytes_total").await? > 0.0 && lag + 1.0 < since;
-        if is_archived { Ok(()) } else { Err(format!("lag {lag} after {since}")) }
-    })
-    .await;
+    node.api().until_archived(TIMEOUT).await;
     node
 }
 

@@ -40,13 +40,7 @@ async fn push(node: &Node, name: &str) {
 /// Pushes a sample, and waits until the archive says that nothing has followed it.
 async fn push_and_pause(node: &Node, name: &str) {
     push(node, name).await;
-    let (pushed, api) = (now(), node.api());
-    until("the WAL is archived", TIMEOUT, async || {
-        let since = now() - pushed;
-        let lag = api.metric("koios_wal_archive_lag_seconds").await?;
-        (lag + 1.0 < since).then_some(()).ok_or(format!("lag {lag} after {since}"))
-    })
-    .await;
+    node.api().until_archived(TIMEOUT).await;
 }
 
 /// The number of samples of the `hours` before `time`, or the refusal.

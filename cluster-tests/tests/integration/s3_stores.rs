@@ -71,13 +71,13 @@ async fn compacts_expires_and_survives_all_disks(yaml: &str, compact: &str) {
     let nodes = start_all(&specs).await;
     let request = Push::v1(vec![named("fresh", &[(ms() - 1000, 1.0), (ms(), 2.0)])]);
     until_equal(204, async || Ok(request.clone().to(first.http()).await?.status)).await;
-    let acked = now();
-    until("the blocks are compacted or expired, and the WALs are archived", TIMEOUT, async || {
-        let archived = now() - nodes[0].api().metric("koios_wal_archive_lag_seconds").await?;
+    for node in &nodes {
+        node.api().until_archived(TIMEOUT).await;
+    }
+    until("the blocks are compacted or expired", TIMEOUT, async || {
         let objects = bucket.list("").await.map_err(|e| e.to_string())?;
         let has = |prefix: &str| objects.iter().any(|(path, _)| path.starts_with(prefix));
-        let is_done =
-            archived > acked + 1.0 && has("_koios/wal/a/") && !replaced.iter().any(|id| has(&id.to_string()));
+        let is_done = has("_koios/wal/a/") && !replaced.iter().any(|id| has(&id.to_string()));
         is_done.then_some(()).ok_or_else(|| format!("{objects:?}\n{}", nodes[0].log()))
     })
     .await;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::push::{Push, ms, series};
@@ -81,26 +81,6 @@ impl Pair {
         self.sent.values_mut().for_each(|points| points.sort_by_key(|(t, _)| *t));
     }
 
-    /// Waits until everything acknowledged so far is archived.
-    async fn shipped(&self, a: &Node) {
-        let acked = Instant::now();
-        let api = a.api();
-        until("the log is shipped", TIMEOUT, || async {
-            let (lag, bytes) = (
-                api.metric("koios_wal_archive_lag_seconds").await?,
-                api.metric("koios_wal_archived_bytes_total").await?,
-            );
-            let elapsed = acked.elapsed().as_secs_f64();
-            // The last archiving run that found nothing to do must have started after the last acknowledgement.
-            if bytes > 0.0 && lag + 0.3 < elapsed {
-                Ok(())
-            } else {
-                Err(format!("lag {lag} after {elapsed}"))
-            }
-        })
-        .await;
-    }
-
     /// Checks that a node returns exactly what was sent.
     async fn same(&self, node: &Node) -> Result<(), String> {
         let kept = samples(&node.api()).await?;
@@ -171,7 +151,7 @@ async fn a_peer_recovers_the_log_of_a_lost_node() {
     // The samples cross a two-hour boundary, so they are recovered into several blocks.
     pair.push(&a, 4 * HOUR_MS, 40).await;
     pair.push(&a, 10_000, 20).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     lose_disk(&mut a);
     pair.recovered(&pair.b, 1.0).await;
     until("all samples on the peer", TIMEOUT, || pair.same(&pair.b)).await;
@@ -193,12 +173,12 @@ async fn a_node_that_returns_in_time_goes_on_with_its_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
     pair.push(&a, 60_000, 20).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     let before = pair.logs();
     a.kill();
     let mut a = pair.run_a().await;
     pair.push(&a, 5_000, 10).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     assert_eq!(pair.logs(), before, "one log all the time");
     for node in [&a, &pair.b] {
         until("all samples", TIMEOUT, || pair.same(node)).await;
@@ -218,7 +198,7 @@ async fn a_node_that_returns_late_begins_a_new_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), SOON).await;
     pair.push(&a, 60_000, 20).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     a.kill();
     pair.recovered(&pair.b, 1.0).await;
     let mut a = pair.run_a().await;
@@ -226,7 +206,7 @@ async fn a_node_that_returns_late_begins_a_new_log() {
         until("all samples, each once", TIMEOUT, || pair.same(node)).await;
     }
     pair.push(&a, 5_000, 10).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     assert_eq!(pair.logs().len(), 1, "the recovered log has no objects: {:?}", pair.logs());
     lose_disk(&mut a);
     pair.recovered(&pair.b, 2.0).await;
@@ -239,7 +219,7 @@ async fn a_node_that_returns_without_its_disk_recovers_its_own_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
     pair.push(&a, 60_000, 20).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     lose_disk(&mut a);
     let a = pair.run_a().await;
     for node in [&a, &pair.b] {
@@ -318,7 +298,7 @@ async fn a_new_cluster_on_the_old_bucket_warns_until_it_has_everything() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
     pair.push(&a, 60_000, 20).await;
-    pair.shipped(&a).await;
+    a.api().until_archived(TIMEOUT).await;
     lose_disk(&mut a);
     lose_disk(&mut pair.b);
     let mut spec = NodeSpec::new("new", dir.path());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use koios_block::{Block, BlockMeta, list_blocks};
 use koios_cluster_tests::exporter::Behaviour;
@@ -92,20 +93,15 @@ async fn second_copies_and_recovered_wals_keep_tenants_apart() {
         for (tenant, value) in TENANTS {
             write(&first, tenant, vec![named("load", &[(ms() - 60_000, value)])]).await;
         }
-        let (written, mut peer) = (std::time::Instant::now(), plain_spec("peer", dir.path(), config));
+        let mut peer = plain_spec("peer", dir.path(), config);
         peer.args.clone_from(&first.spec.args);
         let peer = peer.join(&first.spec).start_with(&[("KOIOS_ADOPT_AFTER_MS", "1500".to_owned())]);
         peer.ready().await;
-        let is_safe = async || {
-            if is_shared {
-                Ok(first.api().metric("koios_wal_archived_bytes_total").await? > 0.0
-                    && written.elapsed().as_secs_f64()
-                        > first.api().metric("koios_wal_archive_lag_seconds").await? + 1.0)
-            } else {
-                Ok(levels(&bucket)?.len() == 3)
-            }
-        };
-        until_equal(true, is_safe).await;
+        if is_shared {
+            first.api().until_archived(Duration::from_secs(60)).await;
+        } else {
+            until_equal(3, async || Ok(levels(&bucket)?.len())).await;
+        }
         first.kill();
         until_sums(&peer, 1.0).await;
         until_equal(["", "ochre", "violet"], async || Ok(Vec::from_iter(levels(&bucket)?.into_keys()))).await;
