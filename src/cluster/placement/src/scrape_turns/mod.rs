@@ -33,8 +33,8 @@ pub use steps::TurnAction;
 const STAGGER_MS_MAX: i64 = 500;
 /// For how long scrapes may wait for their copies or for the storage, milliseconds.
 const BACKLOG_MS: i64 = 5_000;
-/// A node has at least this long to take a scrape, milliseconds.
-const TAKING_MS_MIN: i64 = 1_000;
+/// A node has at least this long to store a scrape, milliseconds.
+const TAKING_MS_MIN: i64 = 2_000;
 /// Number of past intervals about which peers get an answer.
 const REMEMBERED: usize = 32;
 /// For so many intervals a node that a target has refused takes the last turn. So at most one request in as many is repeated.
@@ -61,7 +61,7 @@ impl ScrapeTiming {
         2 * self.stagger_ms()
     }
 
-    /// How long a node may take to receive a scrape that another one could get instead.
+    /// How long a node may take to store a scrape that another one could get instead.
     fn taking_ms(self) -> i64 {
         (self.interval_ms / 5).clamp(TAKING_MS_MIN, BACKLOG_MS)
     }
@@ -80,9 +80,11 @@ enum LastScrape {
     TakenFrom(String),
     /// A node that has not passed it here.
     Elsewhere,
+    /// This node, beside an owner that lacks the calls and makes its own.
+    BesideOwner,
 }
 
-/// The scrapes of one target on one node. `S` is a response or a failure. Call `poll` after every other method.
+/// The scrapes of one target on one node. `S` is a parsed response or failure. Call `poll` after every other method.
 #[derive(Debug)]
 pub struct ScrapeTurns<S> {
     timing: ScrapeTiming,
@@ -124,8 +126,8 @@ impl<S: Clone> ScrapeTurns<S> {
 
     /// Makes this node a holder, or tells it of a change. `next_due` is the first scheduled time in the future.
     pub fn schedule(&mut self, nodes: TargetNodes, timing: ScrapeTiming, next_due: i64) {
-        if self.next_due.is_none() && self.last == LastScrape::Own {
-            // Others have led since.
+        if self.next_due.is_none() && !matches!(self.last, LastScrape::TakenFrom(_)) {
+            // It is not known who has led since.
             self.last = LastScrape::None;
         }
         if self.next_due.is_none() || timing.interval_ms != self.timing.interval_ms {
@@ -171,6 +173,11 @@ impl<S: Clone> ScrapeTurns<S> {
         self.rounds.retain(|_, round| round.is_decided() || round.at_ms.is_none());
     }
 
+    /// The same, but for those that another node may be storing.
+    pub fn abandon_requests(&mut self) {
+        self.rounds.retain(|_, round| round.is_decided() || matches!(round.stage, Stage::Offering { .. }));
+    }
+
     /// Whether `stop` was called.
     pub fn is_stopped(&self) -> bool {
         self.is_stopped
@@ -184,6 +191,18 @@ impl<S: Clone> ScrapeTurns<S> {
     /// The position of this node among the holders; `None` if it makes no scrapes.
     pub fn position(&self) -> Option<u8> {
         self.next_due.map(|_| self.nodes.position())
+    }
+
+    /// The first holder other than this node.
+    pub fn other_holder(&self) -> Option<&str> {
+        self.nodes.other_holders().next().map(String::as_str)
+    }
+
+    /// Whether the target goes on without this node: the last interval has got its scrape from others, or this node makes none anyway.
+    /// The node that has made that scrape leads, and so cannot leave.
+    pub fn is_relieved(&self) -> bool {
+        let makes_none = self.is_paused || *self.times.start() == i64::MAX;
+        makes_none || matches!(self.last, LastScrape::Elsewhere | LastScrape::BesideOwner)
     }
 
     /// Whether the result of a `TurnAction::Fetch` is still wanted.
@@ -277,7 +296,8 @@ impl<S: Clone> ScrapeTurns<S> {
 
     fn leads(&self, due: i64) -> bool {
         let has_others = self.nodes.other_holders().next().is_some();
-        self.last == LastScrape::Own && (due > self.last_turn_until || !has_others)
+        matches!(self.last, LastScrape::Own | LastScrape::BesideOwner)
+            && (due > self.last_turn_until || !has_others)
     }
 
     /// When the next step of a round is due, or when the last one was taken.

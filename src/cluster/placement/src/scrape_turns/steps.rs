@@ -2,7 +2,7 @@
 
 use koios_model::ReplicaSlot;
 
-use super::offer::{Offer, OfferReceiver};
+use super::offer::{Offer, OfferReceiver, OfferReply};
 use super::round::{Round, ScrapePriority, Stage};
 use super::{BACKLOG_MS, LastScrape, REMEMBERED, ScrapeTurns};
 
@@ -125,7 +125,11 @@ impl<S: Clone> ScrapeTurns<S> {
                     let to = OfferReceiver { node: node.clone(), slot, patience_ms };
                     return Some(TurnAction::Offer(to, scrape.clone()));
                 }
-                self.last = if offer.is_with_owner { LastScrape::None } else { LastScrape::Own };
+                self.last = match offer.reply_of_owner {
+                    Some(OfferReply::Taken) => LastScrape::None,
+                    Some(OfferReply::OldVersion) => LastScrape::BesideOwner,
+                    _ => LastScrape::Own,
+                };
                 (Stage::Decided { slot, is_final: offer.is_taken || slot == ReplicaSlot(0) }, None)
             }
             (_, Some(_)) => {

@@ -223,6 +223,8 @@ proptest! {
         }
         prop_assert_eq!([world.requests[&10_000][0], world.requests[&90_000][0]], [before[0], after[0]]);
         prop_assert_eq!(world.holders(90_000), [after[0], after[1]].into());
+        prop_assert!(!world.nodes[after[0]].is_relieved() && !world.nodes[after[1]].is_relieved());
+        prop_assert!(before[2] == after[2] || world.nodes[after[2]].is_relieved());
     }
 
     #[test]
