@@ -106,7 +106,7 @@ impl ScrapeExchange {
         let peers = &self.setup.peers;
         let batch = pb::ScrapeBatch {
             node: peers.gossip.view().me.clone(),
-            generation: peers.gossip.generation(),
+            generation: peers.gossip.health().generation(),
             numbers_generation: to.generation,
             patience_ms: timeout.as_millis() as u32,
             scrapes,

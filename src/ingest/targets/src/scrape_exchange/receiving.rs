@@ -116,7 +116,7 @@ impl ScrapeExchange {
         if shared.turns.lock().is_storage_behind(clock.now_ms()) {
             return Err(ScrapeVerdict::Declined);
         }
-        let generation = self.setup.peers.gossip.generation();
+        let generation = self.setup.peers.gossip.health().generation();
         let decoded =
             decode_scrape(&self.setup.writer, generation, (batch, offered), self.memory_for(&shared));
         let decoded = decoded.map_err(|why| {

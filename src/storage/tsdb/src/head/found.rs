@@ -7,6 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use koios_chunk::{Chunk, ChunkError, CopyContent, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::labels::table::LabelTable;
 use koios_model::metadata::REPORT_SERIES;
@@ -17,12 +18,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::cell::NO_CELL;
 use super::classes::KnownClasses;
 use super::digest;
-use super::index::{HeadIndex, IndexedSeries};
+use super::index::HeadIndex;
 use super::isolation::IsolationReader;
 use super::open_chunk::OpenChunkCopies;
 use super::series::SeriesState;
 use super::view::{HeadState, HeadView, PIECE};
 use crate::error::TsdbError;
+use crate::reserve_times::SeriesSlots;
 
 /// Series of some shards that satisfied the matchers, with or without samples. Each has a position.
 pub struct FoundSeries {
@@ -41,6 +43,8 @@ struct FoundInShard {
     /// That of the index when the series were found.
     epoch: u64,
     positions: Range<usize>,
+    /// Of the series that have several, by reference.
+    slots: HashMap<u64, SeriesSlots>,
 }
 
 struct Found {
@@ -81,7 +85,7 @@ impl FoundSeries {
         let (mut shards, mut series, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
         let mut scraped = 0;
         for HeadState { view, reader } in states {
-            let (first, mut epoch) = (series.len(), 0);
+            let (first, mut epoch, mut several) = (series.len(), 0, HashMap::new());
             loop {
                 let done = view.for_each_piece(&[matchers], &mut |index, piece| {
                     epoch = index.epoch;
@@ -96,7 +100,10 @@ impl FoundSeries {
                         };
                         match reserve_times.of(indexed.id, indexed.slot, (window.mint, window.maxt)) {
                             None => add(indexed.slot, false),
-                            Some(slots) => slots.all().into_iter().for_each(|slot| add(slot, true)),
+                            Some(slots) => {
+                                slots.all().into_iter().for_each(|slot| add(slot, true));
+                                several.insert(indexed.id, slots);
+                            }
                         }
                     }
                     Ok(())
@@ -107,7 +114,7 @@ impl FoundSeries {
                 series.truncate(first);
                 hashes.truncate(first);
             }
-            shards.push(FoundInShard { view, reader, epoch, positions: first..series.len() });
+            shards.push(FoundInShard { view, reader, epoch, positions: first..series.len(), slots: several });
         }
         Self { window, shards, series, hashes, left_out: 0, scraped }
     }
@@ -231,7 +238,7 @@ impl FoundSeries {
                             Some(CopyContent { digest, grid: None })
                         } else {
                             chunks.clear();
-                            let read = shard.read(&self.series[at], indexed, state, window, &mut chunks);
+                            let read = shard.read(&self.series[at], state, window, &mut chunks);
                             if read.is_ok() && chunks.is_empty() {
                                 return;
                             }
@@ -294,7 +301,7 @@ impl FoundSeries {
                     |at, indexed, state| {
                         let (found, first) = (&self.series[at], out.chunks.len());
                         let read = if found.has_several_slots {
-                            shard.read(found, indexed, state, &self.window, &mut out.chunks)
+                            shard.read(found, state, &self.window, &mut out.chunks)
                         } else if has_chunks {
                             state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks)
                         } else {
@@ -334,19 +341,14 @@ impl FoundInShard {
     fn read(
         &self,
         found: &Found,
-        indexed: &IndexedSeries,
         state: &SeriesState,
         &Window { mint, maxt, .. }: &Window,
         out: &mut Vec<Chunk>,
     ) -> Result<(), ChunkError> {
         let (sees, rule) = (self.reader.sees, self.view.rule());
-        // Not behind a waiting writer: that may wait for a reader that waits for the lock of this series.
-        let slots = || self.view.reserve_times.read_recursive().of(indexed.id, indexed.slot, (mint, maxt));
-        match found.has_several_slots.then(slots).flatten() {
+        match self.slots.get(&found.id) {
             Some(slots) => slots.read(found.slot, state, (mint, maxt), sees, rule, out),
-            None if found.slot == indexed.slot => state.read(mint, maxt, sees, rule, out),
-            // A truncation has taken the samples of that slot.
-            None => Ok(()),
+            None => state.read(mint, maxt, sees, rule, out),
         }
     }
 
