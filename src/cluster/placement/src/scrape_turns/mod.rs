@@ -100,6 +100,8 @@ pub struct ScrapeTurns<S> {
     last: LastScrape,
     /// Until this scheduled time the other holders go first.
     last_turn_until: i64,
+    /// The scheduled time of the last `TurnAction::Store`.
+    stored_due: i64,
     /// When the running `TurnAction::Store` began.
     storing_since_ms: Option<i64>,
     is_stopped: bool,
@@ -118,6 +120,7 @@ impl<S: Clone> ScrapeTurns<S> {
             past: BTreeMap::new(),
             last: LastScrape::None,
             last_turn_until: i64::MIN,
+            stored_due: i64::MIN,
             storing_since_ms: None,
             is_stopped: false,
             is_paused: false,
@@ -289,6 +292,10 @@ impl<S: Clone> ScrapeTurns<S> {
         self.past.last_key_value().is_some_and(|(last, _)| due <= *last)
     }
 
+    fn has_scrape(&self, due: i64) -> bool {
+        self.stored_due >= due || self.rounds.get(&due).is_some_and(|round| round.scrape.is_some())
+    }
+
     /// The place of this node in the order of the turns.
     fn place(&self, due: i64) -> u8 {
         self.nodes.position() + if due <= self.last_turn_until { self.nodes.holders.len() as u8 } else { 0 }
@@ -317,7 +324,8 @@ impl<S: Clone> ScrapeTurns<S> {
         match &round.scrape {
             Some(_) => ScrapePriority::Yielded(self.nodes.position()),
             None if self.leads(due) => ScrapePriority::Leading,
-            None => ScrapePriority::Holder(self.place(due)),
+            None if self.has_scrape(due - self.timing.interval_ms) => ScrapePriority::Holder(self.place(due)),
+            None => ScrapePriority::Newcomer(self.place(due)),
         }
     }
 }

@@ -13,8 +13,10 @@ pub enum ScrapePriority {
     Working,
     /// It has made the last scrape, and has not handed the target over.
     Leading,
-    /// It has this position among the holders.
+    /// It has the scrape before, and this position among the holders.
     Holder(u8),
+    /// It lacks that scrape, and so does not know which series end. With its position.
+    Newcomer(u8),
     /// It has tried to connect for some time.
     Connecting,
     /// Its scrape is stored only if no other holder makes one. With its position.

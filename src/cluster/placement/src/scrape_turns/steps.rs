@@ -152,7 +152,7 @@ impl<S: Clone> ScrapeTurns<S> {
             return Vec::new();
         }
         let mut nodes = Vec::from_iter(self.nodes.other_holders().cloned());
-        if let ScrapePriority::Holder(_) = turn {
+        if let ScrapePriority::Holder(_) | ScrapePriority::Newcomer(_) = turn {
             // It was a holder before this one joined, or has the scrape of an owner that this one does not reach.
             nodes.extend(self.nodes.substitutes.first().cloned());
         }
@@ -193,7 +193,9 @@ impl<S: Clone> ScrapeTurns<S> {
                 self.past.pop_first();
             }
             if !is_storing {
-                self.storing_since_ms = round.scrape.is_some().then_some(now_ms);
+                if round.scrape.is_some() {
+                    (self.storing_since_ms, self.stored_due) = (Some(now_ms), due);
+                }
                 return Some((due, round.scrape.map_or(TurnAction::Skip, |s| TurnAction::Store(slot, s))));
             }
         }

@@ -394,11 +394,24 @@ fn a_new_holder_asks_the_former_ones_until_it_has_taken_a_scrape() {
         10_000,
     );
     for due in [10_000, 20_000] {
-        let inquiry = TurnAction::Inquire(vec!["far".to_owned()], ScrapePriority::Holder(0));
+        let inquiry = TurnAction::Inquire(vec!["far".to_owned()], ScrapePriority::Newcomer(0));
         assert_eq!(turns.poll(due + 600, &|_| false), Some((due, inquiry)));
         turns.inquired(due + 600, due, Progress::Done);
         assert_eq!(turns.poll(due + 600, &|_| false), Some((due, TurnAction::Skip)));
     }
+}
+
+#[test]
+fn a_former_holder_with_the_last_scrape_goes_before_an_owner_without_it() {
+    let nodes = TargetNodes { me: "far".into(), holders: vec!["a".into(), "b".into()], ..Default::default() };
+    let mut turns = ScrapeTurns::new(TIMING);
+    turns.schedule(nodes, TIMING, 10_000);
+    assert_eq!(turns.answer_offer(10_050, 10_000, "old", ReplicaSlot(0), ()), OfferReply::Taken);
+    assert_eq!(turns.poll(10_050, &|_| false), Some((10_000, TurnAction::Store(ReplicaSlot(0), ()))));
+    turns.stored();
+    let owners = [ScrapePriority::Newcomer(0), ScrapePriority::Holder(0)];
+    let answers = owners.map(|turn| turns.answer_inquiry(20_040, 20_000, (turn, "a"), false));
+    assert_eq!((answers, turns.is_relieved()), ([Progress::Pending, Progress::None], false));
 }
 
 #[test]
