@@ -25,8 +25,8 @@ pub enum ScrapeMsg {
     Offer(ReplicaSlot, bool),
     /// That of a scrape that is not taken.
     Reply(OfferReply),
-    /// The sender has it in its WAL: the reply to an offer, or the confirmation of the scraper.
-    Stored(StoredScrape),
+    /// The sender has it in its WAL: the reply to an offer, or the confirmation of the scraper, with whether another zone has it too.
+    Stored(StoredScrape, bool),
 }
 
 /// The result of a request to a target.
@@ -41,8 +41,8 @@ pub struct SimScrape {
 #[derive(Debug)]
 pub struct SimScraper {
     turns: ScrapeTurns<SimScrape>,
-    /// By scheduled time: the nodes that were offered a scrape that this one has not stored yet.
-    offered: BTreeMap<Ms, BTreeSet<usize>>,
+    /// By scheduled time: the nodes that were offered a scrape that this one has not stored yet, and whether one in another zone has it.
+    offered: BTreeMap<Ms, (BTreeSet<usize>, bool)>,
     /// By scheduled time: the number of the running call, and the nodes that have not answered.
     calls: BTreeMap<Ms, (u64, BTreeSet<usize>)>,
     /// When its timer ends, by the monotonic clock.
@@ -121,7 +121,7 @@ impl Process {
                 }
                 TurnAction::Offer(to, scrape) => {
                     let node = self.common.names.iter().position(|name| *name == to.node);
-                    scraper.offered.entry(due).or_default().extend(node);
+                    scraper.offered.entry(due).or_default().0.extend(node);
                     let wait_ms = to.patience_ms.min(OFFER_MS);
                     self.call_scrapers(
                         key,
@@ -172,8 +172,14 @@ impl Process {
     pub(super) fn scrape_message(&mut self, from: usize, key: u64, due: Ms, id: u64, msg: ScrapeMsg) {
         let now = self.wall;
         let name = self.common.names[from].clone();
-        if let ScrapeMsg::Stored(stored) = msg {
-            self.scrapes.confirm(key, due, stored, self.common.zones[from] == self.common.zones[self.me]);
+        if let ScrapeMsg::Stored(stored, is_in_other_zone) = msg {
+            let is_in_zone = self.common.zones[from] == self.common.zones[self.me];
+            self.scrapes.confirm(key, due, stored, is_in_zone && !is_in_other_zone);
+            if let Some(offered) =
+                self.scrapers.get_mut(&key).and_then(|scraper| scraper.offered.get_mut(&due))
+            {
+                offered.1 |= !is_in_zone && stored.refused == 0;
+            }
         }
         let answer = match (msg, self.scraper(key)) {
             (ScrapeMsg::Inquiry(turn), scraper) => Some(ScrapeMsg::Progress(
@@ -193,7 +199,7 @@ impl Process {
                 waiting.remove(&from);
                 match answer {
                     ScrapeMsg::Reply(reply) => scraper.turns.offered(now, due, reply),
-                    ScrapeMsg::Stored(_) => scraper.turns.offered(now, due, OfferReply::Taken),
+                    ScrapeMsg::Stored(..) => scraper.turns.offered(now, due, OfferReply::Taken),
                     ScrapeMsg::Progress(progress) if progress >= Progress::Pending || waiting.is_empty() => {
                         scraper.turns.inquired(now, due, progress);
                     }
@@ -228,18 +234,19 @@ impl Process {
     pub(super) fn scrape_stored(&mut self, key: u64, due: Ms, scrape: SimScrape, is_up: bool) {
         let is_refused = is_up != scrape.is_up && self.common.bug != Bug::FailedScrapesCount;
         let stored = StoredScrape { refused: is_refused.into(), ..StoredScrape::default() };
-        let scraper = self.scrapers.get_mut(&key);
-        let (partner, told) = match (scrape.from, scraper) {
-            (Some((from, id)), _) => (Some(self.common.names[from].clone()), vec![(from, id)]),
-            (None, Some(scraper)) => {
-                let offered = scraper.offered.remove(&due).into_iter().flatten();
-                // No call has this number.
-                (scraper.turns.other_holder().map(str::to_owned), offered.map(|node| (node, 0)).collect())
-            }
-            (None, None) => (None, Vec::new()),
+        let mut scraper = self.scrapers.get_mut(&key);
+        let (offered, is_in_other_zone) =
+            scraper.as_mut().and_then(|s| s.offered.remove(&due)).unwrap_or_default();
+        let (partner, told) = match scrape.from {
+            Some((from, id)) => (Some(self.common.names[from].clone()), vec![(from, id)]),
+            // No call has the number 0.
+            None => (
+                scraper.and_then(|s| s.turns.other_holder().map(str::to_owned)),
+                offered.into_iter().map(|node| (node, 0)).collect(),
+            ),
         };
         for (node, id) in told {
-            self.send(node, Msg::Scrape { key, due, id, msg: ScrapeMsg::Stored(stored) });
+            self.send(node, Msg::Scrape { key, due, id, msg: ScrapeMsg::Stored(stored, is_in_other_zone) });
         }
         let interval_ms = self.target(key).map_or(0, |target| target.interval_ms);
         let times = TimeRange { from: due, until: due };

@@ -29,7 +29,11 @@ impl<S: Clone> ScrapeTurns<S> {
         if self.is_stuck(now_ms, due, peer.1) {
             return Progress::Stuck;
         }
-        if self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer) {
+        // Of two holders, the one whose clock is ahead scrapes. A former holder waits, or it could never leave.
+        let is_behind =
+            now_ms < due - self.timing.patience_ms() && self.nodes.holders.iter().any(|name| name == peer.1);
+        if is_behind || self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer)
+        {
             return Progress::None;
         }
         // The peer has tried, so there is no need to wait for it.
@@ -99,8 +103,6 @@ impl<S: Clone> ScrapeTurns<S> {
         let elapsed_ms = now_ms - self.time_of(due, round);
         let (turn, allowed_ms) = match round.stage {
             Stage::Decided { .. } => return None,
-            // The clock of this node is behind that of the peer.
-            _ if now_ms < due - patience_ms => return None,
             Stage::Waiting if is_connected && self.rounds.values().any(Round::is_fetching) => {
                 (self.turn(due, round), self.timing.timeout_ms)
             }
