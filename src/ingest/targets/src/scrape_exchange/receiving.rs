@@ -23,7 +23,7 @@ const USUAL_BYTES: u64 = 16 << 20;
 const USUAL_PAGES: u64 = 8;
 
 /// What tells when a scrape is stored, or why it is not taken.
-type Taken = Result<oneshot::Receiver<StoredCopy>, ScrapeVerdict>;
+type OfferAnswer = Result<oneshot::Receiver<StoredCopy>, ScrapeVerdict>;
 
 impl ScrapeExchange {
     /// Answers the peers.
@@ -87,7 +87,7 @@ impl ScrapeExchange {
     }
 
     /// Also returns how long the caller waits.
-    fn take_batch(&self, bytes: &[u8]) -> Result<(Vec<Taken>, Duration), CallRefusal> {
+    fn take_batch(&self, bytes: &[u8]) -> Result<(Vec<OfferAnswer>, Duration), CallRefusal> {
         let batch = pb::ScrapeBatch::decode(bytes).map_err(CallRefusal::failed)?;
         let is_in_zone = self.is_in_zone(&batch.node);
         let mut open = self.setup.ledger.open_scrapes();
@@ -104,7 +104,7 @@ impl ScrapeExchange {
         Ok((taken, Duration::from_millis(batch.patience_ms.into())))
     }
 
-    fn take_scrape(&self, batch: &pb::ScrapeBatch, offered: &pb::OfferedScrape) -> Taken {
+    fn take_scrape(&self, batch: &pb::ScrapeBatch, offered: &pb::OfferedScrape) -> OfferAnswer {
         let clock = &self.setup.clock;
         let running_ms = ((clock.mono_ns() - self.started_ns) / 1_000_000) as i64;
         if offered.due < clock.now_ms() - running_ms || offered.slot >= ReplicaSlot::MAX.into() {
