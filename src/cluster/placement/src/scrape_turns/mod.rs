@@ -178,7 +178,9 @@ impl<S: Clone> ScrapeTurns<S> {
 
     /// The same, but for those that another node may be storing.
     pub fn abandon_requests(&mut self) {
-        self.rounds.retain(|_, round| round.is_decided() || matches!(round.stage, Stage::Offering { .. }));
+        self.rounds.retain(|_, round| {
+            round.is_decided() || round.at_ms.is_none() || matches!(round.stage, Stage::Offering { .. })
+        });
     }
 
     /// Whether `stop` was called.

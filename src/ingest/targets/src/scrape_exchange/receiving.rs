@@ -100,7 +100,11 @@ impl ScrapeExchange {
             );
         }
         drop(open);
-        let taken = batch.scrapes.iter().map(|offered| self.take_scrape(&batch, offered)).collect();
+        // A node that is replaying its WAL would store nothing.
+        let is_open = self.setup.writer.heads.all().is_ok();
+        let take =
+            |offered| if is_open { self.take_scrape(&batch, offered) } else { Err(ScrapeVerdict::Declined) };
+        let taken = batch.scrapes.iter().map(take).collect();
         Ok((taken, Duration::from_millis(batch.patience_ms.into())))
     }
 
