@@ -135,7 +135,7 @@ impl Process {
                     scraper.turns.stored();
                     self.store_scrape(key, slot, due, scrape);
                 }
-                TurnAction::Skip => {}
+                TurnAction::Skip | TurnAction::SkipAndEnd => {}
             }
         }
     }

@@ -224,7 +224,8 @@ async fn scrapes_that_the_other_holder_does_not_store_are_reported_and_copied() 
     settle(&nodes).await;
     let (end, query) =
         (now(), |what: &str| format!("sum(count_over_time({what}[{:.0}s]))", now() - begun + 9.0));
-    let scrapes = survivor.number(&query("up"), end).await.unwrap();
+    let samples = survivor.number(&query("probe_value"), end).await.unwrap();
+    assert!(samples > 3.0 * survivor.number(&query("up"), end).await.unwrap(), "{samples}");
     nodes[0].kill();
-    assert_eq!(survivor.number(&query("probe_value"), end).await, Ok(10.0 * scrapes));
+    assert_eq!(survivor.number(&query("probe_value"), end).await, Ok(samples));
 }

@@ -180,7 +180,9 @@ impl Scraper {
                 }));
             }
             TurnAction::Store(slot, scrape) => self.store(due, slot, scrape, ctx),
-            TurnAction::Skip => self.skip(due, ctx),
+            TurnAction::Skip | TurnAction::SkipAndEnd => {
+                self.skip(due, matches!(action, TurnAction::SkipAndEnd), ctx)
+            }
         }
     }
 }

@@ -121,10 +121,10 @@ impl Scraper {
     }
 
     /// Only other nodes have this scrape. If it is the first with new settings, they do not know the series that end with it.
-    pub(super) fn skip(&mut self, due: i64, ctx: &mut Context<Self>) {
+    pub(super) fn skip(&mut self, due: i64, must_end: bool, ctx: &mut Context<Self>) {
         self.advance(due, false);
         self.active.stored.store(due, Ordering::Release);
-        if self.stored_settings.as_ref().is_some_and(|stored| *stored != self.settings) {
+        if self.stored_settings.as_ref().is_some_and(|stored| must_end || *stored != self.settings) {
             self.write_markers(due, None, ctx);
         }
     }

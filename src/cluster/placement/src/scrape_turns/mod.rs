@@ -95,13 +95,15 @@ pub struct ScrapeTurns<S> {
     times: RangeInclusive<i64>,
     /// By scheduled time.
     rounds: BTreeMap<i64, Round<S>>,
-    /// `is_final` of the rounds that have ended.
-    past: BTreeMap<i64, bool>,
+    /// What peers are told of the rounds that have ended. `Progress::None` if the scrape is not final.
+    past: BTreeMap<i64, Progress>,
     last: LastScrape,
     /// Until this scheduled time the other holders go first.
     last_turn_until: i64,
     /// The scheduled time of the last `TurnAction::Store`.
     stored_due: i64,
+    /// Whether the last scrape is one of this node that no other has taken.
+    has_only_copy: bool,
     /// When the running `TurnAction::Store` began.
     storing_since_ms: Option<i64>,
     is_stopped: bool,
@@ -121,6 +123,7 @@ impl<S: Clone> ScrapeTurns<S> {
             last: LastScrape::None,
             last_turn_until: i64::MIN,
             stored_due: i64::MIN,
+            has_only_copy: false,
             storing_since_ms: None,
             is_stopped: false,
             is_paused: false,
@@ -234,7 +237,7 @@ impl<S: Clone> ScrapeTurns<S> {
                 let stagger_ms = self.timing.stagger_ms();
                 round.enter(Stage::Waiting, now_ms + ((now_ms - due) / 4).clamp(stagger_ms, 4 * stagger_ms));
             }
-            Progress::Done => self.leave_to_others(due),
+            Progress::DoneAnew | Progress::Done => self.leave_to_others(due, progress == Progress::Done),
         }
     }
 
@@ -267,7 +270,7 @@ impl<S: Clone> ScrapeTurns<S> {
             OfferCourse::Next => round.at_ms = Some(now_ms),
             OfferCourse::Repeat => round.at_ms = Some(now_ms + 1 + stagger_ms / 4),
             OfferCourse::Withdraw => round.enter(Stage::Waiting, now_ms + stagger_ms),
-            OfferCourse::Discard => self.leave_to_others(due),
+            OfferCourse::Discard => self.leave_to_others(due, false),
         }
     }
 
@@ -285,8 +288,8 @@ impl<S: Clone> ScrapeTurns<S> {
         self.storing_since_ms.is_some()
     }
 
-    fn leave_to_others(&mut self, due: i64) {
-        self.rounds.insert(due, Round::of_peer(ReplicaSlot(0), None));
+    fn leave_to_others(&mut self, due: i64, is_continued: bool) {
+        self.rounds.insert(due, Round { is_continued, ..Round::of_peer(ReplicaSlot(0), None) });
         self.last = LastScrape::Elsewhere;
     }
 
@@ -296,6 +299,16 @@ impl<S: Clone> ScrapeTurns<S> {
 
     fn has_scrape(&self, due: i64) -> bool {
         self.stored_due >= due || self.rounds.get(&due).is_some_and(|round| round.scrape.is_some())
+    }
+
+    /// What peers are told of a round: `Progress::None` until its scrape is final.
+    fn outcome(&self, due: i64, round: &Round<S>) -> Progress {
+        let is_compared = round.scrape.is_some() && self.has_scrape(due - self.timing.interval_ms);
+        match round.stage {
+            Stage::Decided { is_final: true, .. } if round.is_continued || is_compared => Progress::Done,
+            Stage::Decided { is_final: true, .. } => Progress::DoneAnew,
+            _ => Progress::None,
+        }
     }
 
     /// The place of this node in the order of the turns.

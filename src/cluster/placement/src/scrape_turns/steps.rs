@@ -19,6 +19,8 @@ pub enum TurnAction<S> {
     Store(ReplicaSlot, S),
     /// Nothing, because other nodes store the scrape.
     Skip,
+    /// The same, but they may lack the last scrape of this node. So end all its series: where they go on, a value beats the marker.
+    SkipAndEnd,
 }
 
 struct PossibleStep {
@@ -130,6 +132,7 @@ impl<S: Clone> ScrapeTurns<S> {
                     Some(OfferReply::OldVersion) => LastScrape::BesideOwner,
                     _ => LastScrape::Own,
                 };
+                self.has_only_copy = !offer.is_taken;
                 (Stage::Decided { slot, is_final: offer.is_taken || slot == ReplicaSlot(0) }, None)
             }
             (_, Some(_)) => {
@@ -156,8 +159,8 @@ impl<S: Clone> ScrapeTurns<S> {
             // It was a holder before this one joined, or has the scrape of an owner that this one does not reach.
             nodes.extend(self.nodes.substitutes.first().cloned());
         }
-        if self.past.is_empty() || self.last == LastScrape::Elsewhere {
-            // Several nodes have joined, and only the one that has made the last scrape knows which series end.
+        if let ScrapePriority::Newcomer(_) = turn {
+            // Several nodes have joined, and only those that have the last scrape know which series end.
             nodes.extend(Vec::from_iter(
                 self.nodes.former_holders.iter().filter(|node| !nodes.contains(node)).cloned(),
             ));
@@ -177,7 +180,7 @@ impl<S: Clone> ScrapeTurns<S> {
             let is_storing = self.is_storing();
             let oldest = self.rounds.first_entry()?;
             let is_full = decided > self.timing.backlog_max();
-            let Stage::Decided { slot, is_final } = oldest.get().stage else {
+            let Stage::Decided { slot, .. } = oldest.get().stage else {
                 if is_full && oldest.get().needs_target() {
                     oldest.remove();
                     continue;
@@ -188,15 +191,18 @@ impl<S: Clone> ScrapeTurns<S> {
                 return None;
             }
             let (due, round) = oldest.remove_entry();
-            self.past.insert(due, is_final);
+            self.past.insert(due, self.outcome(due, &round));
             if self.past.len() > REMEMBERED {
                 self.past.pop_first();
             }
             if !is_storing {
-                if round.scrape.is_some() {
-                    (self.storing_since_ms, self.stored_due) = (Some(now_ms), due);
-                }
-                return Some((due, round.scrape.map_or(TurnAction::Skip, |s| TurnAction::Store(slot, s))));
+                let Some(scrape) = round.scrape else {
+                    let is_cut_off = !round.is_continued && self.has_scrape(due - self.timing.interval_ms);
+                    let must_end = std::mem::take(&mut self.has_only_copy) || is_cut_off;
+                    return Some((due, if must_end { TurnAction::SkipAndEnd } else { TurnAction::Skip }));
+                };
+                (self.storing_since_ms, self.stored_due) = (Some(now_ms), due);
+                return Some((due, TurnAction::Store(slot, scrape)));
             }
         }
     }

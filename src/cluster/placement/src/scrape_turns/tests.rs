@@ -176,7 +176,7 @@ impl World {
                     self.stored.entry(due).or_default().push((node, slot.0, scrape));
                     self.after(self.draw(300), node, due, Event::Stored);
                 }
-                TurnAction::Skip => {}
+                TurnAction::Skip | TurnAction::SkipAndEnd => {}
             }
         }
         if let Some(at) = self.nodes[node].next_poll_ms() {
@@ -412,6 +412,29 @@ fn a_former_holder_with_the_last_scrape_goes_before_an_owner_without_it() {
     let owners = [ScrapePriority::Newcomer(0), ScrapePriority::Holder(0)];
     let answers = owners.map(|turn| turns.answer_inquiry(20_040, 20_000, (turn, "a"), false));
     assert_eq!((answers, turns.is_relieved()), ([Progress::Pending, Progress::None], false));
+}
+
+#[test]
+fn a_node_ends_its_series_if_the_next_scrape_is_only_on_nodes_that_lack_its_last() {
+    let nodes = TargetNodes { me: "far".into(), holders: vec!["a".into(), "b".into()], ..Default::default() };
+    for (has_last, action) in [(true, TurnAction::Skip), (false, TurnAction::SkipAndEnd)] {
+        let [mut far, mut holder] = [(); 2].map(|()| ScrapeTurns::new(TIMING));
+        far.schedule(nodes.clone(), TIMING, 10_000);
+        for (turns, dues) in
+            [(&mut far, &[10_000][..]), (&mut holder, &[10_000, 20_000][usize::from(!has_last)..])]
+        {
+            for &due in dues {
+                turns.answer_offer(due, due, "old", ReplicaSlot(0), ());
+                assert!(matches!(turns.poll(due, &|_| false), Some((_, TurnAction::Store(..)))));
+                turns.stored();
+            }
+        }
+        let Some((_, TurnAction::Inquire(_, turn))) = far.poll(22_000, &|_| false) else {
+            panic!("no inquiry")
+        };
+        far.inquired(22_000, 20_000, holder.answer_inquiry(22_000, 20_000, (turn, "far"), false));
+        assert_eq!(far.poll(22_000, &|_| false), Some((20_000, action)));
+    }
 }
 
 #[test]
