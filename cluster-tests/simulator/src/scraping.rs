@@ -160,8 +160,10 @@ impl Process {
 
     pub(super) fn scrape_call_timeout(&mut self, key: u64, due: Ms, id: u64) {
         let Some(scraper) = self.scrapers.get_mut(&key) else { return };
-        if scraper.calls.get(&due).is_some_and(|call| call.0 == id) {
-            scraper.calls.remove(&due);
+        if let Some((_, (_, silent))) = scraper.calls.extract_if(due..=due, |_, call| call.0 == id).last() {
+            scraper
+                .turns
+                .note_unreached(due, silent.iter().map(|node| self.common.names[*node].clone()).collect());
             // Only one of them concerns the stage of this scrape.
             scraper.turns.inquired(self.wall, due, Progress::None);
             scraper.turns.offered(self.wall, due, OfferReply::NoAnswer);
