@@ -34,10 +34,10 @@ impl<S: Clone> ScrapeTurns<S> {
     pub fn poll(&mut self, now_ms: i64, is_away: &dyn Fn(&str) -> bool) -> Option<(i64, TurnAction<S>)> {
         self.open_rounds(now_ms);
         loop {
-            if let Some(action) = self.end_round(now_ms) {
-                return Some(action);
-            }
-            let due = self.next_steps().find(|step| step.at_ms <= now_ms)?.due;
+            // A request that is due goes before the next store. Otherwise scrapes that have waited for their copies would cost one.
+            let Some(PossibleStep { due, .. }) = self.next_steps().find(|step| step.at_ms <= now_ms) else {
+                return self.end_round(now_ms);
+            };
             let mut round = self.rounds.remove(&due)?;
             // What the target exposes now belongs to a later time.
             let is_late = now_ms >= due + self.timing.delay_ms + self.timing.interval_ms;

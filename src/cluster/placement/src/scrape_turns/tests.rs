@@ -317,11 +317,18 @@ fn a_scrape_that_takes_its_timeout_delays_the_next_and_a_pause_leaves_some_out()
     let mut turns = ScrapeTurns::new(TIMING);
     turns.schedule(TargetNodes::default(), TIMING, 10_000);
     assert_eq!((turns.poll(5_000, &|_| false), turns.next_poll_ms()), (None, Some(10_040)));
-    for (start, due, end) in [(10_040, 10_000, 20_050), (20_050, 20_000, 49_000), (49_000, 40_000, 49_001)] {
-        assert_eq!(turns.poll(start, &|_| false), Some((due, TurnAction::Fetch)));
+    assert_eq!(turns.poll(10_040, &|_| false), Some((10_000, TurnAction::Fetch)));
+    for (due, end, next) in
+        [(10_000, 20_050, Some(20_000)), (20_000, 49_000, Some(40_000)), (40_000, 49_001, None)]
+    {
         assert_eq!(turns.poll(end, &|_| false), None);
         turns.fetched(end, due, (), true);
-        assert_eq!(turns.poll(end, &|_| false), Some((due, TurnAction::Store(ReplicaSlot(0), ()))));
+        let actions = Vec::from_iter(std::iter::from_fn(|| turns.poll(end, &|_| false)));
+        let fetch = next.map(|next| (next, TurnAction::Fetch));
+        assert_eq!(
+            actions,
+            Vec::from_iter(fetch.into_iter().chain([(due, TurnAction::Store(ReplicaSlot(0), ()))]))
+        );
         turns.stored();
     }
 }
