@@ -1,4 +1,4 @@
-//! Follows the open scrapes, carries out the actions of `Repair`, and publishes how much is left to copy.
+//! Carries out the actions of `Repair`, and publishes how much is left to copy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,17 +9,16 @@ use koios_block_copies::SecondCopies;
 use koios_block_copies::lost_blocks::{LossesOfPeers, LostBlocksReport};
 use koios_block_copies::protocol::file_sizes;
 use koios_block_copies::sender::BYTES_PER_SECOND;
+use koios_cluster::TimeRange;
 use koios_cluster::view::removed_nodes::CopyBacklog;
-use koios_cluster::{Reachability, TimeRange};
-use koios_ledger::open_scrapes::PeerContact;
+use koios_ledger::Event;
 use koios_ledger::repair::{Action, BlockOutcome, CHECK_INTERVAL, Outcome, Repair, Situation, receivers};
-use koios_ledger::{Event, Ledger};
 use koios_model::BlockId;
 use koios_model::timestamp::rfc3339;
 use koios_runtime::next_tick;
 
 /// Never returns.
-pub(super) async fn run(copies: &SecondCopies, reachability: &Reachability) {
+pub(super) async fn run(copies: &SecondCopies) {
     copies.clean_up();
     let mut repair = Repair::default();
     let mut losses = LossesOfPeers::default();
@@ -29,9 +28,7 @@ pub(super) async fn run(copies: &SecondCopies, reachability: &Reachability) {
         for times in losses.new_ones(&copies.gossip.view(), &copies.reports) {
             repair.peer_lost_block(&mut copies.ledger().lock(), times);
         }
-        follow_scrapes(copies, &mut repair, reachability);
-        while let Some(action) = decide(copies, |ledger, situation| repair.next(ledger, situation)).flatten()
-        {
+        while let Some(action) = next_action(copies, &mut repair) {
             running.push(carry_out(copies, action));
         }
         publish_progress(copies, &mut sizes);
@@ -50,21 +47,7 @@ fn now(copies: &SecondCopies) -> Duration {
     Duration::from_nanos(copies.storage().clock.mono_ns())
 }
 
-fn follow_scrapes(copies: &SecondCopies, repair: &mut Repair, reachability: &Reachability) {
-    let view = copies.gossip.view();
-    let contact = |node: &str| match view.members.get(node).filter(|m| m.can_answer()) {
-        Some(m) if !reachability.is_ejected(node, m.generation) => PeerContact::Reached,
-        Some(m) if copies.gossip.health().hears(m) => PeerContact::Heard,
-        _ => PeerContact::Away,
-    };
-    decide(copies, |ledger, situation| {
-        copies.ledger().open_scrapes().end_round(ledger, repair, situation, &contact);
-    });
-    copies.ledger().publish(&copies.gossip);
-}
-
-/// `None` while the head is not open.
-fn decide<T>(copies: &SecondCopies, decision: impl FnOnce(&mut Ledger, &Situation<'_>) -> T) -> Option<T> {
+fn next_action(copies: &SecondCopies, repair: &mut Repair) -> Option<Action> {
     let storage = copies.storage();
     let view = copies.gossip.view();
     let head = storage.heads.stats()?;
@@ -84,7 +67,7 @@ fn decide<T>(copies: &SecondCopies, decision: impl FnOnce(&mut Ledger, &Situatio
         has_own_bucket: storage.own_bucket,
         shares: copies.shares,
     };
-    Some(decision(&mut ledger, &situation))
+    repair.next(&mut ledger, &situation)
 }
 
 async fn carry_out(copies: &SecondCopies, action: Action) -> Option<Outcome> {

@@ -45,16 +45,6 @@ pub struct LocalPush {
     activity: Arc<PushActivity>,
 }
 
-/// A value as the head takes it.
-#[inline(always)]
-pub fn head_value(value: &PushValue) -> HeadValue {
-    match value {
-        PushValue::Float(v) => HeadValue::Float(*v),
-        PushValue::Histogram(h) => HeadValue::Histogram(h.clone()),
-        PushValue::FloatHistogram(h) => HeadValue::FloatHistogram(h.clone()),
-    }
-}
-
 /// A batch that is being written.
 struct BatchWrite<'a> {
     batch: &'a PushBatch,
@@ -126,7 +116,11 @@ impl LocalPush {
 
     #[inline(always)]
     fn sample_write(&self, series: WriteKey, sample: &PushSample) -> SampleWrite {
-        let v = head_value(&sample.v);
+        let v = match &sample.v {
+            PushValue::Float(v) => HeadValue::Float(*v),
+            PushValue::Histogram(h) => HeadValue::Histogram(h.clone()),
+            PushValue::FloatHistogram(h) => HeadValue::FloatHistogram(h.clone()),
+        };
         let has_start = sample.start != 0 && self.start_timestamps;
         SampleWrite { series, t: sample.t, v: if has_start { v.with_start(sample.start) } else { v } }
     }

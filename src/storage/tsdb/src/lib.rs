@@ -24,7 +24,6 @@ mod error;
 mod head;
 mod options;
 pub mod prometheus_import;
-mod reserve_times;
 mod series_limit;
 mod shard;
 mod types;
@@ -43,7 +42,7 @@ pub use shard::{
 };
 pub use types::{
     AppendBatch, AppendResult, ExemplarAppendResult, ExemplarEntry, ExemplarRejectReason, ExemplarStats,
-    HeadValue, Lsn, RejectReason, ReserveScrape, SampleEntry, SeriesExemplars, SeriesKey, SeriesRef,
+    HeadValue, Lsn, RejectReason, SampleEntry, SeriesExemplars, SeriesKey, SeriesRef,
 };
 pub use wal::fields::BadRecord;
 pub use wal::{WalFile, WalFileKind, WalSyncer, segment_numbers};

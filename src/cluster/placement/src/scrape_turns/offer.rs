@@ -7,13 +7,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use koios_model::ReplicaSlot;
+use serde::{Deserialize, Serialize};
 
 use super::TargetNodes;
 
 /// What has become of a scrape that was offered to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum OfferReply {
-    /// The node has it in its WAL.
+    /// The node stores it.
     Taken,
     /// The interval has another scrape already.
     Superseded,
@@ -25,7 +27,7 @@ pub enum OfferReply {
     OldVersion,
     /// The node has not taken it, and may have another one.
     Declined,
-    /// The node may have taken it or not, and is not known to have stored it.
+    /// The node may have taken it or not.
     NoAnswer,
 }
 
@@ -36,7 +38,7 @@ pub struct OfferReceiver {
     pub node: String,
     /// The slot in which it would store the scrape.
     pub slot: ReplicaSlot,
-    /// How long it has for a small scrape, milliseconds.
+    /// How long it has for a small page, milliseconds.
     pub patience_ms: i64,
 }
 
@@ -66,7 +68,7 @@ pub(super) struct Offer {
     /// The nodes that have not answered.
     silent: Vec<String>,
     pub is_taken: bool,
-    pub reply_of_owner: Option<OfferReply>,
+    pub is_with_owner: bool,
 }
 
 impl Offer {
@@ -85,7 +87,7 @@ impl Offer {
             may_be_taken: false,
             silent: Vec::new(),
             is_taken: false,
-            reply_of_owner: None,
+            is_with_owner: false,
         }
     }
 
@@ -119,14 +121,12 @@ impl Offer {
     pub fn replied(&mut self, reply: OfferReply) -> OfferCourse {
         let Some(node) = self.remaining.pop_front() else { return OfferCourse::Next };
         let is_owner = self.nodes.holders.first() == Some(&node);
-        if is_owner {
-            self.reply_of_owner = Some(reply);
-        }
         match reply {
             OfferReply::Taken => {
                 self.slot = Some(self.slot());
                 self.copies += 1;
                 self.is_taken = true;
+                self.is_with_owner |= is_owner;
             }
             // Of two nodes that offer each other a scrape, the one with the greater name withdraws.
             OfferReply::Offering if self.nodes.me < node => {

@@ -132,11 +132,10 @@ impl Session {
         let references = self.table.references(node, reply.generation);
         let mut visit = |record| match record {
             Record::Sample(reference, mut sample) => {
-                let (series, slot) = references.get(reference).unwrap_or_else(|| {
+                (sample.series, sample.slot) = references.get(reference).unwrap_or_else(|| {
                     unknown.push((samples.len(), reference));
                     (NO_SERIES, sample.slot)
                 });
-                (sample.series, sample.slot) = (series, slot.max(sample.slot));
                 samples.push(sample);
             }
             Record::Exemplar(series, exemplar) => exemplars.push((series, exemplar)),
@@ -150,8 +149,8 @@ impl Session {
         let count = learned.and(count.ok_or(Unusable::Lost)).inspect_err(|_| samples.truncate(before))?;
         let references = self.table.references(node, reply.generation);
         for (at, reference) in unknown {
-            let (series, slot) = references.get(reference).expect("BUG: all references were learned");
-            (samples[at].series, samples[at].slot) = (series, slot.max(samples[at].slot));
+            (samples[at].series, samples[at].slot) =
+                references.get(reference).expect("BUG: all references were learned");
         }
         for (series, exemplar) in exemplars.into_iter().filter(|_| with_exemplars) {
             self.table.add_exemplar(&series, exemplar);

@@ -20,7 +20,6 @@ mod memory;
 mod metadata;
 mod model;
 mod replay;
-mod reserve_slots;
 mod shipping;
 mod snapshots;
 mod start_timestamps;
