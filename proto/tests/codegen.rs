@@ -4,9 +4,10 @@ use std::path::Path;
 
 use prost::Message;
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "koios/peer.proto",
     "koios/pushdown.proto",
+    "koios/scrapes.proto",
     "koios/site.proto",
     "prometheus/remote.proto",
     "prometheus/read.proto",

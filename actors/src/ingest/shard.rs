@@ -74,15 +74,13 @@ impl ShardActor {
     /// Passes samples that have become readable on to remote write.
     fn log_arrival(&self, batch: &AppendBatch, result: &AppendResult) {
         if let Some(log) = &self.arrivals {
+            let (shard, slot) =
+                (self.number as u16, batch.reserve.map(|scrape| scrape.slot).unwrap_or_default());
             if !result.zeros.is_empty() {
                 let (refs, zeros): (Vec<_>, Vec<_>) = result.zeros.iter().cloned().unzip();
-                log.add_samples(
-                    self.number as u16,
-                    &zeros,
-                    &AppendResult { refs, ..AppendResult::default() },
-                );
+                log.add_samples(shard, slot, &zeros, &AppendResult { refs, ..AppendResult::default() });
             }
-            log.add_samples(self.number as u16, &batch.entries, result);
+            log.add_samples(shard, slot, &batch.entries, result);
         }
     }
 

@@ -99,8 +99,13 @@ impl ShardRouter {
         self.closed.store(true, Ordering::Release);
     }
 
+    /// Whether `close` was called.
+    pub fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
     fn check_open(&self) -> Result<(), IngestError> {
-        if self.closed.load(Ordering::Acquire) { Err(IngestError::Draining) } else { Ok(()) }
+        if self.is_closed() { Err(IngestError::Draining) } else { Ok(()) }
     }
 }
 

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::{NodeRecord, RemovedNode, TimeRange};
+use koios_ledger::Ledger;
+use koios_ledger::open_scrapes::{OpenScrapes, PeerContact};
 use koios_ledger::removal;
 use koios_ledger::repair::{Action, Outcome, Repair, Situation};
 use koios_model::BlockId;
@@ -52,13 +54,26 @@ impl Process {
         self.follow_upload();
         self.follow_placings();
         while self.common.bug != Bug::NoSecondCopies
-            && let Some(action) = self.next_action()
+            && let Some(action) = self.decide_copies(|_, ledger, repair, s| repair.next(ledger, s))
         {
             self.carry_out(action);
         }
     }
 
-    fn next_action(&mut self) -> Option<Action> {
+    /// A peer that is alive counts as reached.
+    pub(super) fn follow_scrapes(&mut self) {
+        let view = self.view.clone();
+        let is_reached = |node: &str| view.members.get(node).is_some_and(|m| m.can_answer());
+        let contact = |node: &str| if is_reached(node) { PeerContact::Reached } else { PeerContact::Away };
+        if self.common.bug != Bug::MissedScrapesUnnoticed {
+            self.decide_copies(|open, ledger, repair, s| open.end_round(ledger, repair, s, &contact));
+        }
+    }
+
+    fn decide_copies<T>(
+        &mut self,
+        decision: impl FnOnce(&mut OpenScrapes, &mut Ledger, &mut Repair, &Situation<'_>) -> T,
+    ) -> T {
         let first = self.head.values().filter_map(|c| c.keys().next()).min();
         let last = self.head.values().filter_map(|c| c.keys().last()).max();
         let situation = Situation {
@@ -72,7 +87,7 @@ impl Process {
             has_own_bucket: !self.common.has_bucket,
             shares: true,
         };
-        self.copying.repair.next(&mut self.disk.ledger, &situation)
+        decision(&mut self.scrapes, &mut self.disk.ledger, &mut self.copying.repair, &situation)
     }
 
     fn carry_out(&mut self, action: Action) {

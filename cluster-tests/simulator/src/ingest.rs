@@ -24,7 +24,7 @@ pub enum Waiting {
     /// The answer of a replica.
     Push { to: usize, batch: u64, results: Vec<(u32, ReplicaResult<SimReject>)> },
     /// A scraped sample, or the staleness marker of a scrape that has failed.
-    Scrape { target: u64, key: Key, due: Ms, is_up: bool },
+    Scrape { target: u64, key: Key, due: Ms, is_up: bool, scrape: super::scraping::SimScrape },
 }
 
 /// A batch that this node distributes.
@@ -221,12 +221,12 @@ impl Process {
                     let results = results.into_iter().map(|(i, _)| (i, ReplicaResult::Failed)).collect();
                     self.send(to, Msg::Pushed { batch, results });
                 }
-                Waiting::Scrape { target, key, due, is_up } if worked => {
+                Waiting::Scrape { target, key, due, is_up, scrape } if worked => {
                     if is_up {
                         let scraped = NodeObservation::Scraped(key, due, value(key.0, due));
                         self.out.push(Effect::Note(scraped));
                     }
-                    self.scrape_stored(target, due);
+                    self.scrape_stored(target, due, scrape, is_up);
                 }
                 Waiting::Scrape { .. } => {}
             }

@@ -17,6 +17,7 @@ use koios_cluster::view::trouble::TroubleState;
 use koios_cluster::{
     ClusterView, CopyRecord, NodeRecord, NodeState, OwnershipFreeze, Reachability, TimeRange,
 };
+use koios_ledger::open_scrapes::OpenScrapes;
 use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot};
 use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_placement::scrape_handover::HandoverTarget;
@@ -24,7 +25,6 @@ use koios_placement::wal_recovery::RecoveryWatcher;
 use koios_placement::{BlockUnload, ScrapeHandover, WalId};
 use koios_store::CatalogueView;
 
-use super::comparison::ScrapeComparison;
 use super::copies::Copying;
 use super::disk::SimDisk;
 use super::gossip::Known;
@@ -56,7 +56,7 @@ pub enum Bug {
     ImportCountsAsCopied,
     /// A node without a retention of its own uses the default instead of the cluster's.
     RetentionOfNode,
-    /// Scrapes are not compared, so those that a peer misses while it counts as alive have one copy.
+    /// Scrapes need no confirmation, so those that a peer misses while it counts as alive have one copy.
     MissedScrapesUnnoticed,
     /// A scrape that has failed counts as a copy of one that has succeeded.
     FailedScrapesCount,
@@ -172,7 +172,7 @@ pub struct Process {
     pub(super) unload: BlockUnload,
     pub(super) cutting: Option<CutState>,
     pub(super) copying: Copying,
-    pub(super) scrapes: ScrapeComparison,
+    pub(super) scrapes: OpenScrapes,
     /// When it was told to stop.
     pub(super) draining: Option<Ms>,
     pub(super) origins: WalOrigins,
@@ -241,7 +241,7 @@ impl Process {
             unload: BlockUnload::default(),
             cutting: None,
             copying: Copying::default(),
-            scrapes: ScrapeComparison::new(disk.ledger.scrapes_compared().unwrap_or(wall)),
+            scrapes: OpenScrapes::default(),
             draining: None,
             origins: WalOrigins::default(),
             shipping: false,
@@ -389,14 +389,6 @@ impl Process {
                 self.asked(from, query, seq, generation, &scope, &series)
             }
             Msg::Answered { query, seq, answer, moved } => self.answered(from, query, seq, answer, &moved),
-            Msg::Covered { key, slot, since } => {
-                let steps = self.handover.covered_by_peer(key, slot, since);
-                self.handover_steps(steps);
-            }
-            Msg::Awaited { key, slot } => {
-                let by = self.common.names[from].clone();
-                self.handover.asked(key, slot, &by);
-            }
             Msg::Scrape { key, due, id, msg } => self.scrape_message(from, key, due, id, msg),
             Msg::WhichTargets => self.send(from, Msg::Targets(self.learner.own())),
             Msg::Targets(keys) => {
@@ -406,7 +398,7 @@ impl Process {
             Msg::Recall(generation) => self.recall(from, generation),
             Msg::Remembered { all, unreplicated } => self.remembered(from, &all, &unreplicated),
             Msg::WhichLacking { id, batch } => self.tell_lacking(from, id, &batch),
-            Msg::Lacking { id, holdings } => self.lacking(from, id, holdings),
+            Msg::Lacking { id, holdings } => self.block_answered(from, id, holdings),
             Msg::Copy(data) => _ = self.is_ready().then(|| self.add_block(data, true)),
             Msg::Retention(state) => self.follow_retention(&state),
             Msg::WhichLoaded { blocks } => {
@@ -454,9 +446,7 @@ impl Process {
         self.ticks += 1;
         self.out.push(Effect::Timer(1_000, Timer::Tick));
         self.follow_targets();
-        if self.is_ready() {
-            self.compare_scrapes();
-        }
+        self.follow_scrapes();
         self.follow_membership();
         self.follow_ownership();
         self.follow_storage();
@@ -469,22 +459,13 @@ impl Process {
             self.owning_changed |= !Arc::ptr_eq(&ownership_view, &self.ownership_view);
             self.ownership_view = ownership_view;
         }
-        let has_changed = std::mem::take(&mut self.owning_changed);
-        let steps = if has_changed {
-            self.handover.update_with_assignments(
-                ns(self.mono),
-                &self.ownership_view,
-                2,
-                &self.targets,
-                &Default::default(),
-            )
-        } else {
-            self.handover.wait(ns(self.mono))
-        };
-        self.handover_steps(steps);
-        if has_changed {
+        if std::mem::take(&mut self.owning_changed) || self.handover.is_waiting() {
+            let (view, moves) = (&self.ownership_view, &Default::default());
+            let vanished = self.handover.update(ns(self.mono), view, 2, &self.targets, moves);
+            assert!(vanished.is_empty(), "P2: a handover of {vanished:?} wrote stale markers");
             self.schedule_scrapes();
         }
+        self.end_handovers();
     }
 
     /// Updates which targets this node and its peers know.

@@ -87,10 +87,6 @@ pub enum Msg {
     Ask { query: u64, seq: u32, generation: u64, scope: Rc<FragmentRequest>, series: Rc<Vec<u16>> },
     /// The response to a fragment request.
     Answered { query: u64, seq: u32, answer: Result<Rc<FragmentResponse>, &'static str>, moved: Vec<BlockId> },
-    /// The sender scrapes this slot since the given time.
-    Covered { key: u64, slot: ReplicaSlot, since: Ms },
-    /// The sender keeps scraping this slot until it learns that another node does.
-    Awaited { key: u64, slot: ReplicaSlot },
     /// A call about the scrape of a target, or its answer.
     Scrape { key: u64, due: Ms, id: u64, msg: super::scraping::ScrapeMsg },
     /// Asks for the targets that the receiver knows.

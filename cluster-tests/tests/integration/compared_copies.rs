@@ -194,32 +194,38 @@ async fn a_block_is_copied_again_if_its_new_holder_is_lost_during_the_repair() {
 #[tokio::test(flavor = "multi_thread")]
 async fn scrapes_that_the_other_holder_does_not_store_are_reported_and_copied() {
     let (dir, target) = (scratch(), Exporter::start("t", Behaviour::Series(10)).await);
-    let config = format!(
-        "{{global: {{scrape_interval: 1s}}, scrape_configs: [{{job_name: probe, sample_limit: 99, \
-         static_configs: [{{targets: ['{}']}}]}}]}}",
-        target.addr
-    );
-    let specs = specs(dir.path(), 2, &config);
+    let specs = specs(dir.path(), 2, "scrape_configs: []");
+    let write = |targets: &str| {
+        for (node, limit) in [(0, 0), (1, 3)] {
+            let text = format!(
+                "{{global: {{scrape_interval: 1s}}, koios: {{storage: {{max_series_per_metric: {limit}}}}}, \
+                 scrape_configs: [{{job_name: probe, static_configs: [{{targets: [{targets}]}}]}}]}}"
+            );
+            std::fs::write(dir.path().join(format!("config{node}/koios.yml")), text).unwrap();
+        }
+    };
+    write("");
     let mut nodes = Vec::from_iter(specs.iter().map(NodeSpec::start));
     settle(&nodes).await;
 
-    let set_limit = |node: &Node, limit| {
-        std::fs::write(dir.path().join("config1/koios.yml"), config.replace("limit: 99", limit)).unwrap();
-        node.signal("-HUP");
+    let set_targets = |targets: &str| {
+        write(targets);
+        nodes.iter().for_each(|node| node.signal("-HUP"));
     };
-    set_limit(&nodes[1], "limit: 1");
     let (begun, survivor) = (now(), nodes[1].api());
+    set_targets(&format!("'{}'", target.addr));
     until("the first node says that it has the only copy", TIMEOUT, || async {
-        survivor.has_two_copies().await.err().map(drop).ok_or_else(String::new)
+        let is_said = target.scrapes() >= 5 && survivor.has_two_copies().await.is_err();
+        is_said.then_some(()).ok_or_else(String::new)
     })
     .await;
-    set_limit(&nodes[1], "limit: 99");
+    set_targets("");
+    until_equal(0.0, async || survivor.number("count(up) or vector(0)", now()).await).await;
     settle(&nodes).await;
     let (end, query) =
-        (now() - 3.0, |what: &str| format!("sum(sum_over_time({what}[{:.0}s]))", now() - begun + 9.0));
-    let queries = [query("up"), query("probe_value").replace("sum_over", "count_over")];
-    let before = [survivor.number(&queries[0], end).await, survivor.number(&queries[1], end).await];
-    assert!(before.iter().all(Result::is_ok), "{before:?}");
+        (now(), |what: &str| format!("sum(count_over_time({what}[{:.0}s]))", now() - begun + 9.0));
+    let samples = survivor.number(&query("probe_value"), end).await.unwrap();
+    assert!(samples > 3.0 * survivor.number(&query("up"), end).await.unwrap(), "{samples}");
     nodes[0].kill();
-    assert_eq!([survivor.number(&queries[0], end).await, survivor.number(&queries[1], end).await], before);
+    assert_eq!(survivor.number(&query("probe_value"), end).await, Ok(samples));
 }

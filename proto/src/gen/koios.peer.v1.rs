@@ -1281,3 +1281,194 @@ pub struct LackingMemory {
     #[prost(uint64, tag = "2")]
     pub available: u64,
 }
+/// The scrapes of many targets for one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScrapeBatch {
+    /// Name and generation of the caller.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// The generation of the called node whose numbers the scrapes have.
+    #[prost(uint64, tag = "3")]
+    pub numbers_generation: u64,
+    /// How long the caller waits for the reply.
+    #[prost(uint32, tag = "4")]
+    pub patience_ms: u32,
+    #[prost(message, repeated, tag = "5")]
+    pub scrapes: ::prost::alloc::vec::Vec<OfferedScrape>,
+    /// Earlier scrapes of the caller that it has stored since.
+    #[prost(message, repeated, tag = "6")]
+    pub confirmed: ::prost::alloc::vec::Vec<ConfirmedScrape>,
+}
+/// One scrape, parsed and relabelled.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OfferedScrape {
+    #[prost(string, tag = "1")]
+    pub job: ::prost::alloc::string::String,
+    /// The key of the target, and the scheduled time in milliseconds.
+    #[prost(fixed64, tag = "2")]
+    pub key: u64,
+    #[prost(int64, tag = "3")]
+    pub due: i64,
+    #[prost(uint32, tag = "4")]
+    pub slot: u32,
+    /// In the columns of pushed samples. The number with all bits set stands for the next entry of `ScrapeTexts.series`.
+    #[prost(bytes = "vec", tag = "5")]
+    pub samples: ::prost::alloc::vec::Vec<u8>,
+    /// So many of the last samples are `up` and the other report series.
+    #[prost(uint32, tag = "6")]
+    pub reports: u32,
+    /// Whether a series with a timestamp of its own gets a staleness marker.
+    #[prost(bool, tag = "7")]
+    pub tracks_timestamps: bool,
+    /// `ScrapeTexts` in snappy's block format. Empty in a scrape that changes nothing.
+    #[prost(bytes = "vec", tag = "8")]
+    pub texts: ::prost::alloc::vec::Vec<u8>,
+    /// Stands for the metadata of the page. Absent without a page.
+    #[prost(fixed64, optional, tag = "9")]
+    pub metadata_hash: ::core::option::Option<u64>,
+    /// Set if `ScrapeTexts.ended` has the series that have ended since the scrape of this time.
+    #[prost(int64, optional, tag = "10")]
+    pub previous: ::core::option::Option<i64>,
+    #[prost(double, tag = "11")]
+    pub seconds: f64,
+    #[prost(uint64, tag = "12")]
+    pub body_bytes: u64,
+}
+/// What travels only when it is new to the called node. Label sets are packed as in memory.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScrapeTexts {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub series: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub ended: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    #[prost(message, repeated, tag = "3")]
+    pub exemplars: ::prost::alloc::vec::Vec<ScrapedExemplar>,
+    #[prost(message, optional, tag = "4")]
+    pub metadata: ::core::option::Option<ScrapedFamilies>,
+    /// Why the scrape has failed.
+    #[prost(string, optional, tag = "5")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrapedExemplar {
+    /// The position of its sample.
+    #[prost(uint32, tag = "1")]
+    pub sample: u32,
+    #[prost(bytes = "vec", tag = "2")]
+    pub labels: ::prost::alloc::vec::Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub time_ms: i64,
+    #[prost(fixed64, tag = "4")]
+    pub value_bits: u64,
+    #[prost(bool, tag = "5")]
+    pub has_own_time: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScrapedFamilies {
+    #[prost(message, repeated, tag = "1")]
+    pub families: ::prost::alloc::vec::Vec<ScrapedFamily>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrapedFamily {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in the WAL.
+    #[prost(uint32, tag = "2")]
+    pub kind: u32,
+    #[prost(string, tag = "3")]
+    pub help: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub unit: ::prost::alloc::string::String,
+}
+/// What a node has in its WAL of a scrape.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredScrape {
+    /// A digest of the positions of the samples that it has refused, 0 without any.
+    #[prost(fixed64, tag = "1")]
+    pub refused: u64,
+    /// Its staleness markers end the series of the scrape of this time.
+    #[prost(int64, tag = "2")]
+    pub previous: i64,
+    /// Whether it has found any of these markers by itself.
+    #[prost(bool, tag = "3")]
+    pub has_markers: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmedScrape {
+    #[prost(fixed64, tag = "1")]
+    pub key: u64,
+    #[prost(int64, tag = "2")]
+    pub due: i64,
+    #[prost(message, optional, tag = "3")]
+    pub stored: ::core::option::Option<StoredScrape>,
+    /// Whether a node outside the zone of the caller has all that too.
+    #[prost(bool, tag = "4")]
+    pub is_in_other_zone: bool,
+}
+/// One reply for each scrape of a batch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScrapeReplies {
+    #[prost(message, repeated, tag = "1")]
+    pub replies: ::prost::alloc::vec::Vec<ScrapeReply>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrapeReply {
+    #[prost(enumeration = "ScrapeVerdict", tag = "1")]
+    pub verdict: i32,
+    /// The other fields are set for a scrape that is stored.
+    #[prost(message, optional, tag = "2")]
+    pub stored: ::core::option::Option<StoredScrape>,
+    /// A column with the number of each entry of `ScrapeTexts.series`. All bits are set if the series was refused.
+    #[prost(bytes = "vec", tag = "3")]
+    pub numbers: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the node has the metadata for which `metadata_hash` stands.
+    #[prost(bool, tag = "4")]
+    pub has_metadata: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ScrapeVerdict {
+    /// The node may have taken the scrape, and has not stored it in time.
+    Undecided = 0,
+    Stored = 1,
+    /// The interval has another scrape already.
+    Superseded = 2,
+    /// The node is offering a scrape of its own.
+    Offering = 3,
+    NoTarget = 4,
+    Declined = 5,
+    /// A number is out of date. Nothing is taken, and the caller sends the scrape again with labels.
+    NeedsLabels = 6,
+}
+impl ScrapeVerdict {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Undecided => "SCRAPE_VERDICT_UNDECIDED",
+            Self::Stored => "SCRAPE_VERDICT_STORED",
+            Self::Superseded => "SCRAPE_VERDICT_SUPERSEDED",
+            Self::Offering => "SCRAPE_VERDICT_OFFERING",
+            Self::NoTarget => "SCRAPE_VERDICT_NO_TARGET",
+            Self::Declined => "SCRAPE_VERDICT_DECLINED",
+            Self::NeedsLabels => "SCRAPE_VERDICT_NEEDS_LABELS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCRAPE_VERDICT_UNDECIDED" => Some(Self::Undecided),
+            "SCRAPE_VERDICT_STORED" => Some(Self::Stored),
+            "SCRAPE_VERDICT_SUPERSEDED" => Some(Self::Superseded),
+            "SCRAPE_VERDICT_OFFERING" => Some(Self::Offering),
+            "SCRAPE_VERDICT_NO_TARGET" => Some(Self::NoTarget),
+            "SCRAPE_VERDICT_DECLINED" => Some(Self::Declined),
+            "SCRAPE_VERDICT_NEEDS_LABELS" => Some(Self::NeedsLabels),
+            _ => None,
+        }
+    }
+}

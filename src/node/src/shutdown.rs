@@ -108,17 +108,17 @@ impl DrainContext {
     }
 
     async fn stop_scraping(&self) -> StepResult {
-        let ending_series = loop {
+        let unfinished = loop {
             match self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await? {
-                Some(ending_series) => break ending_series,
+                Some(unfinished) => break unfinished,
                 None => tokio::time::sleep(self.gossip_interval / 2).await,
             }
         };
-        // Without its staleness markers, a series would count beside its successor.
-        if tokio::time::timeout(STEP_TIMEOUT / 2, ending_series.closed()).await.is_err() {
+        // Without its staleness markers, a series would count beside its successor. A scrape would have only its other copy.
+        if tokio::time::timeout(STEP_TIMEOUT / 2, unfinished.closed()).await.is_err() {
             tracing::warn!(
-                targets = ending_series.receiver_count(),
-                "stopping before all staleness markers are written; queries show these series until the lookback has passed"
+                targets = unfinished.receiver_count(),
+                "stopping before all scrapes and staleness markers are written; queries may show ended series until the lookback has passed"
             );
         }
         self.router.close();

@@ -1,4 +1,4 @@
-//! Carries out the actions of `Repair`, and publishes how much is left to copy.
+//! Follows the open scrapes, carries out the actions of `Repair`, and publishes how much is left to copy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,16 +9,17 @@ use koios_block_copies::SecondCopies;
 use koios_block_copies::lost_blocks::{LossesOfPeers, LostBlocksReport};
 use koios_block_copies::protocol::file_sizes;
 use koios_block_copies::sender::BYTES_PER_SECOND;
-use koios_cluster::TimeRange;
 use koios_cluster::view::removed_nodes::CopyBacklog;
-use koios_ledger::Event;
+use koios_cluster::{Reachability, TimeRange};
+use koios_ledger::open_scrapes::PeerContact;
 use koios_ledger::repair::{Action, BlockOutcome, CHECK_INTERVAL, Outcome, Repair, Situation, receivers};
+use koios_ledger::{Event, Ledger};
 use koios_model::BlockId;
 use koios_model::timestamp::rfc3339;
 use koios_runtime::next_tick;
 
 /// Never returns.
-pub(super) async fn run(copies: &SecondCopies) {
+pub(super) async fn run(copies: &SecondCopies, reachability: &Reachability) {
     copies.clean_up();
     let mut repair = Repair::default();
     let mut losses = LossesOfPeers::default();
@@ -28,7 +29,9 @@ pub(super) async fn run(copies: &SecondCopies) {
         for times in losses.new_ones(&copies.gossip.view(), &copies.reports) {
             repair.peer_lost_block(&mut copies.ledger().lock(), times);
         }
-        while let Some(action) = next_action(copies, &mut repair) {
+        follow_scrapes(copies, &mut repair, reachability);
+        while let Some(action) = decide(copies, |ledger, situation| repair.next(ledger, situation)).flatten()
+        {
             running.push(carry_out(copies, action));
         }
         publish_progress(copies, &mut sizes);
@@ -47,7 +50,21 @@ fn now(copies: &SecondCopies) -> Duration {
     Duration::from_nanos(copies.storage().clock.mono_ns())
 }
 
-fn next_action(copies: &SecondCopies, repair: &mut Repair) -> Option<Action> {
+fn follow_scrapes(copies: &SecondCopies, repair: &mut Repair, reachability: &Reachability) {
+    let view = copies.gossip.view();
+    let contact = |node: &str| match view.members.get(node).filter(|m| m.can_answer()) {
+        Some(m) if !reachability.is_ejected(node, m.generation) => PeerContact::Reached,
+        Some(m) if copies.gossip.health().hears(m) => PeerContact::Heard,
+        _ => PeerContact::Away,
+    };
+    decide(copies, |ledger, situation| {
+        copies.ledger().open_scrapes().end_round(ledger, repair, situation, &contact);
+    });
+    copies.ledger().publish(&copies.gossip);
+}
+
+/// `None` while the head is not open.
+fn decide<T>(copies: &SecondCopies, decision: impl FnOnce(&mut Ledger, &Situation<'_>) -> T) -> Option<T> {
     let storage = copies.storage();
     let view = copies.gossip.view();
     let head = storage.heads.stats()?;
@@ -67,7 +84,7 @@ fn next_action(copies: &SecondCopies, repair: &mut Repair) -> Option<Action> {
         has_own_bucket: storage.own_bucket,
         shares: copies.shares,
     };
-    repair.next(&mut ledger, &situation)
+    Some(decision(&mut ledger, &situation))
 }
 
 async fn carry_out(copies: &SecondCopies, action: Action) -> Option<Outcome> {

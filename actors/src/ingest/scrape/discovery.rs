@@ -230,9 +230,10 @@ impl Discovery {
         self.jobs.retain(|name, job| {
             let is_over = job.has_left() && target_registry.is_idle(name);
             if is_over {
-                let _ = job
-                    .mailbox
-                    .send(StopPool { mark_stale: true, _pending: self.setup.pool.ending_series.subscribe() });
+                let _ = job.mailbox.send(StopPool {
+                    mark_stale: true,
+                    _pending: self.setup.pool.writer.unfinished.subscribe(),
+                });
                 job.supervisor.stop();
                 target_registry.metrics.jobs.lock().remove(name);
                 target_registry.metrics.remove_discovered(SCRAPE, name);
@@ -275,7 +276,7 @@ impl Handler<BoundedMessage<ApplyConfig>> for Discovery {
 
 /// Stops all scraping on this node; other nodes take over the targets.
 ///
-/// Returns `PoolSetup::ending_series`. Does nothing and returns `None` while this node is the last with a version in force, and the
+/// Returns `WriterSetup::unfinished`. Does nothing and returns `None` while this node is the last with a version in force, and the
 /// others have not begun theirs. That takes some seconds.
 #[derive(Message)]
 #[rtype(result = "Option<Arc<watch::Sender<()>>>")]
@@ -293,10 +294,11 @@ impl Handler<BoundedMessage<StopAllJobs>> for Discovery {
         }
         self.stopped = true;
         for job in self.jobs.values() {
-            let _ = job
-                .mailbox
-                .send(StopPool { mark_stale: false, _pending: self.setup.pool.ending_series.subscribe() });
+            let _ = job.mailbox.send(StopPool {
+                mark_stale: false,
+                _pending: self.setup.pool.writer.unfinished.subscribe(),
+            });
         }
-        Some(self.setup.pool.ending_series.clone())
+        Some(self.setup.pool.writer.unfinished.clone())
     }
 }

@@ -5,12 +5,11 @@
 //! targets this node holds. It also runs scrapers for targets whose scrapes come here while a holder is away.
 //! If a target disappears from service discovery, its
 //! series end (`EndingScrapers`), unless other nodes still know the target. If another node takes over a
-//! slot, the scraper continues with its last configuration until that node reports its first stored scrape
-//! (`handover_notices`), and then is a substitute until it gets no more scrapes. Bound: 16 messages. After a panic the scrapers
+//! target, the scraper continues with its last configuration until an interval has got its scrape without it,
+//! and then is a substitute until it gets no more scrapes. Bound: 16 messages. After a panic the scrapers
 //! are gone too, and discovery sends the job again.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,15 +17,13 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 use koios_cluster::view::known_targets::KnownTargets;
 use koios_config::ScrapeConfig;
-use koios_model::ReplicaSlot;
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
-use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
+use koios_placement::scrape_handover::HandoverTarget;
 use koios_placement::scrape_turns::TargetNodes;
 use koios_runtime::until_tick;
 use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use koios_targets::failure_log::FailureLog;
-use koios_targets::handover_notices::{Covered, CoveredSlots, HandoverNotice, SLOTS_PER_MESSAGE};
 use koios_targets::job_targets::JobTargets;
 use koios_versions::{EndingScrapers, JobTimes, Scraper as _};
 
@@ -101,25 +98,23 @@ impl ScrapePool {
         let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
         let now_ns = self.setup.clock.mono_ns();
         self.moves = self.setup.scrape_load.moves();
-        let steps =
-            self.handover.update_with_assignments(now_ns, &view, self.setup.replicas, &wanted, &self.moves);
         let now_ms = self.setup.clock.now_ms();
-        for step in &steps {
-            if let HandoverAction::Start { key, slot } = *step {
-                let start = || {
-                    let at_once =
-                        self.setup.first_scrapes.admit(&view, key, targets[&key].interval_ms, now_ms);
-                    ScrapeLoop::start(&self.setup, &runtime, targets[&key], at_once)
-                };
-                self.loops.entry(key).or_insert_with(start).slots.insert(slot);
+        for key in self.handover.update(now_ns, &view, self.setup.replicas, &wanted, &self.moves) {
+            if let Some(l) = self.loops.remove(&key) {
+                self.ending.add_vanished(l, now_ms);
             }
         }
-        self.stop_and_notify(steps);
+        for (&key, target) in targets.iter().filter(|(key, _)| self.handover.held().contains_key(key)) {
+            self.loops.entry(key).or_insert_with(|| {
+                let at_once = self.setup.first_scrapes.admit(&view, key, target.interval_ms, now_ms);
+                ScrapeLoop::start(&self.setup, &runtime, target, at_once)
+            });
+        }
         self.all_moves = self.setup.scrape_load.all_moves();
         self.members = view.members.len();
         for (&key, l) in &mut self.loops {
             l.active.is_contested.store(times.contested.contains(&key), Ordering::Relaxed);
-            if l.slots.is_empty() {
+            if !self.handover.held().contains_key(&key) {
                 continue;
             }
             let target = held(&l.target);
@@ -141,7 +136,7 @@ impl ScrapePool {
             .fold(false, |any, l| l.take_due_settings(now_ms) | any)
     }
 
-    /// Takes back the scrapers of targets that have returned, and returns their keys. They have no slots yet.
+    /// Takes back the scrapers of targets that have returned, and returns their keys.
     fn resume(&mut self, set: &TargetSet, now_ms: i64) -> Vec<u64> {
         let mut resumed = Vec::new();
         for key in set
@@ -151,8 +146,7 @@ impl ScrapePool {
             .take_while(|_| !self.ending.is_empty())
             .collect::<Vec<_>>()
         {
-            if let Some(mut l) = self.ending.resume(key, self.times.begins.get(&key).copied(), now_ms) {
-                l.slots.clear();
+            if let Some(l) = self.ending.resume(key, self.times.begins.get(&key).copied(), now_ms) {
                 self.loops.insert(key, l);
                 resumed.push(key);
             }
@@ -181,13 +175,14 @@ impl ScrapePool {
             || !Arc::ptr_eq(&self.moves, &self.setup.scrape_load.moves())
             || !Arc::ptr_eq(&self.all_moves, &self.setup.scrape_load.all_moves())
             || self.members != view.members.len()
+            || self.handover.is_waiting()
     }
 
     /// Starts and stops the scrapers that store scrapes in the place of a holder.
     fn substitute(&mut self) {
         let Some((_, runtime, _)) = &self.job else { return };
         let now_ns = self.setup.clock.mono_ns();
-        self.loops.retain(|_, l| !l.is_unused(now_ns));
+        self.loops.retain(|key, l| !l.is_unused(now_ns) || self.handover.held().contains_key(key));
         for substitution in self.setup.exchange.take_substitutions(&self.name) {
             let target = &substitution.target;
             self.loops
@@ -196,94 +191,36 @@ impl ScrapePool {
         }
     }
 
-    /// The position of this node among the holders of a target, unless it is handing the target over.
-    fn own_slot(&self, l: &ScrapeLoop) -> Option<ReplicaSlot> {
-        l.slots.iter().copied().find(|slot| !self.handover.is_lingering(l.target.key, *slot))
-    }
-
-    /// Stops scrapers, notifies previous owners of slots that are now scraped here, and requests such notices
-    /// from new owners.
-    fn stop_and_notify(&mut self, steps: Vec<HandoverAction>) {
-        let mut notices: BTreeMap<String, Vec<HandoverNotice>> = BTreeMap::new();
-        let mut requests: BTreeMap<String, Vec<(u64, ReplicaSlot)>> = BTreeMap::new();
-        for step in steps {
-            match step {
-                HandoverAction::Start { .. } => {}
-                HandoverAction::Stop { key, slot, mark_stale } => {
-                    let Entry::Occupied(mut entry) = self.loops.entry(key) else { continue };
-                    entry.get_mut().slots.remove(&slot);
-                    if !entry.get().slots.is_empty() {
-                        continue;
-                    }
-                    if mark_stale {
-                        self.ending.add_vanished(entry.remove(), self.setup.clock.now_ms());
-                    } else {
-                        // Its last page may be the only one that outlives the other holder.
-                        entry.get().shared.unschedule();
-                    }
-                }
-                HandoverAction::NotifyOwner { to, key, slot, since_ms } => {
-                    notices.entry(to).or_default().push(HandoverNotice { key, slot, since_ms });
-                }
-                HandoverAction::Ask { to, key, slot } => requests.entry(to).or_default().push((key, slot)),
-            }
+    /// Makes this node a substitute for the targets that others have taken over. Returns whether there were any.
+    fn end_handovers(&mut self) -> bool {
+        let leaving = self.handover.leaving().filter_map(|key| self.loops.get(&key));
+        let relieved = Vec::from_iter(leaving.filter(|l| l.shared.turns.lock().is_relieved()));
+        for l in &relieved {
+            self.handover.forget(l.target.key);
+            // It goes on knowing its last scrape, which may be the only one that outlives the other holder.
+            l.unschedule();
         }
-        for (to, slots) in notices {
-            for part in slots.chunks(SLOTS_PER_MESSAGE) {
-                self.setup.peers.send::<Covered>(&to, CoveredSlots::notices(&self.name, part));
-            }
-        }
-        let me = self.setup.views.borrow().me.clone();
-        for (to, slots) in requests {
-            for part in slots.chunks(SLOTS_PER_MESSAGE) {
-                self.setup.peers.send::<Covered>(&to, CoveredSlots::request(&self.name, &me, part));
-            }
-        }
-    }
-
-    /// Processes scrapes that were stored here and notices from other nodes. Returns whether a scraper was
-    /// stopped.
-    fn apply_handover(&mut self) -> bool {
-        let mut steps = Vec::new();
-        let now_ns = self.setup.clock.mono_ns();
-        for (&key, l) in &mut self.loops {
-            if let Some(stored) = l.take_stored(now_ns) {
-                steps.extend(l.slots.iter().flat_map(|slot| self.handover.scrape_stored(key, *slot, stored)));
-            }
-        }
-        for c in self.setup.handover_notices.drain(&self.name) {
-            steps.extend(self.handover.covered_by_peer(c.key, c.slot, c.since_ms));
-        }
-        for (key, slot, by) in self.setup.handover_notices.take_awaited(&self.name) {
-            self.handover.asked(key, slot, &by);
-        }
-        if self.handover.is_waiting() {
-            steps.extend(self.handover.wait(now_ns));
-        }
-        let ended = steps.iter().any(|s| matches!(s, HandoverAction::Stop { .. }));
-        self.stop_and_notify(steps);
-        ended
+        !relieved.is_empty()
     }
 
     /// Reports the load of the slots that are assigned to this node.
     fn report_load(&self) {
-        let held =
-            |l: &ScrapeLoop| Some(HeldSlot { key: l.target.key, slot: self.own_slot(l)?, rate: l.rate() });
-        self.setup.scrape_load.set_job_load(&self.name, self.loops.values().filter_map(held).collect());
+        let own = self.handover.held().iter().filter(|(_, held)| !held.is_leaving);
+        let slots = own.filter_map(|(&key, held)| {
+            Some(HeldSlot { key, slot: held.slot, rate: self.loops.get(&key)?.rate() })
+        });
+        self.setup.scrape_load.set_job_load(&self.name, slots.collect());
     }
 
     fn publish(&self) {
         let Some((config, _, known)) = self.job.clone() else { return };
         let mut active = Vec::new();
         let mut lingering = Vec::new();
-        for l in self.loops.values() {
-            let (list, slot) = match (self.own_slot(l), l.slots.first()) {
-                (Some(slot), _) => (&mut active, slot),
-                (None, Some(slot)) => (&mut lingering, *slot),
-                (None, None) => continue,
-            };
-            l.active.slot.store(slot.0, Ordering::Relaxed);
-            list.push(l.active.clone());
+        for (l, held) in
+            self.handover.held().iter().filter_map(|(key, held)| Some((self.loops.get(key)?, held)))
+        {
+            l.active.slot.store(held.slot.0, Ordering::Relaxed);
+            if held.is_leaving { &mut lingering } else { &mut active }.push(l.active.clone());
         }
         let external_host = self.setup.external_host.clone();
         let ending = self.ending.scrapers().map(|l| l.active.clone()).collect();
@@ -317,7 +254,7 @@ fn follow(ctx: &mut Context<ScrapePool>) {
         me.follow_clock();
         me.report_load();
         let now_ms = me.setup.clock.now_ms();
-        let has_stopped_one = me.apply_handover() | me.ending.end_due(now_ms);
+        let has_stopped_one = me.end_handovers() | me.ending.end_due(now_ms);
         me.substitute();
         // Another interval needs another schedule.
         if me.take_due_settings(now_ms) | me.is_outdated() {
@@ -381,8 +318,8 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();
-        let substitutes = resumed.iter().filter_map(|key| self.loops.get(key)).filter(|l| l.slots.is_empty());
-        substitutes.for_each(|l| l.unschedule());
+        let substitutes = resumed.iter().filter(|key| !self.handover.held().contains_key(key));
+        substitutes.filter_map(|key| self.loops.get(key)).for_each(|l| l.unschedule());
     }
 }
 
@@ -392,7 +329,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
 pub struct StopPool {
     /// Write stale markers, because the job was removed from the configuration.
     pub mark_stale: bool,
-    /// Of `PoolSetup::ending_series`, until the scrapers have their own.
+    /// Of `WriterSetup::unfinished`, until the scrapers have their own.
     pub _pending: tokio::sync::watch::Receiver<()>,
 }
 
@@ -400,8 +337,8 @@ impl Handler<BoundedMessage<StopPool>> for ScrapePool {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<StopPool>, _: &mut Context<Self>) {
-        for l in std::mem::take(&mut self.loops).into_values() {
-            if m.body.mark_stale && !l.slots.is_empty() {
+        for (key, l) in std::mem::take(&mut self.loops) {
+            if m.body.mark_stale && self.handover.held().contains_key(&key) {
                 self.ending.add_vanished(l, self.setup.clock.now_ms());
             }
         }
@@ -411,6 +348,5 @@ impl Handler<BoundedMessage<StopPool>> for ScrapePool {
         self.setup.target_registry.remove(&self.name);
         self.setup.exchange.take_substitutions(&self.name);
         self.setup.scrape_load.remove(&self.name);
-        self.setup.handover_notices.forget(&self.name);
     }
 }

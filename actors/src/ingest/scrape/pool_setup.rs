@@ -12,7 +12,7 @@ use koios_targets::first_scrapes::FirstScrapes;
 use koios_targets::job_versions::JobVersions;
 use koios_targets::scrape_exchange::ScrapeExchange;
 use koios_targets::scrape_writer::WriterSetup;
-use koios_targets::{HandoverNotices, PeerNotifier, ScrapeLoad, TargetRegistry};
+use koios_targets::{PeerNotifier, ScrapeLoad, TargetRegistry};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -45,8 +45,6 @@ pub struct PoolSetup {
     pub direct: DirectFetch,
     /// Runtime for the fetches that would hold up other scrapers.
     pub net: Handle,
-    /// Has a receiver for as long as staleness markers are still to be written, so that a stopping node can wait for them.
-    pub ending_series: Arc<watch::Sender<()>>,
     /// Lists the scrapers.
     pub tasks: koios_runtime::Tasks,
     /// Arbiters (threads) that run the scrapers.
@@ -55,11 +53,9 @@ pub struct PoolSetup {
     pub target_registry: Arc<TargetRegistry>,
     /// Name of this machine in `globalUrl`.
     pub external_host: String,
-    /// Notices from the new owners of this node's slots.
-    pub handover_notices: Arc<HandoverNotices>,
     /// How much this node scrapes, and which slots were moved because of that.
     pub scrape_load: Arc<ScrapeLoad>,
-    /// Sends a message to a node without waiting for its arrival.
+    /// The other nodes.
     pub peers: PeerNotifier,
     /// Decides which targets are scraped before their scheduled time.
     pub first_scrapes: Arc<FirstScrapes>,

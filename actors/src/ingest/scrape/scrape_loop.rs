@@ -1,10 +1,9 @@
 //! What a pool keeps of each of its scrapers.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_model::ReplicaSlot;
 use koios_placement::scrape_handover::overlap_ms;
 use koios_scrape::Target;
 use koios_targets::job_targets::ActiveTarget;
@@ -22,13 +21,11 @@ pub(super) struct ScrapeLoop {
     pub target: Arc<Target>,
     pub active: Arc<ActiveTarget>,
     pub shared: Arc<SharedTurns>,
-    /// The positions among the holders that this node has or is handing over. None while it substitutes for a holder.
-    pub slots: BTreeSet<ReplicaSlot>,
     /// It asks the target only after this time, Unix milliseconds.
     pub begins_ms: i64,
     /// The settings that it gets later, each with the time after which they hold. Bound: the changes of one interval and 5 s.
     planned: VecDeque<(i64, Reconfigure)>,
-    /// The last value of `active.stored` that `take_stored` has returned, and when; monotonic nanoseconds.
+    /// The last value of `active.stored` that `is_unused` has seen, and when; monotonic nanoseconds.
     known_stored: i64,
     stored_ns: u64,
     mailbox: Mailbox<Scraper>,
@@ -37,7 +34,7 @@ pub(super) struct ScrapeLoop {
 }
 
 impl ScrapeLoop {
-    /// Starts a scraper without a slot. `at_once`: see `first_scrapes`.
+    /// Starts a scraper that only takes the scrapes of others. `at_once`: see `first_scrapes`.
     pub fn start(pool: &Arc<PoolSetup>, job: &Arc<JobContext>, target: &Target, at_once: bool) -> Self {
         let setup = ScraperSetup {
             pool: pool.clone(),
@@ -62,7 +59,6 @@ impl ScrapeLoop {
             target,
             active,
             shared,
-            slots: BTreeSet::new(),
             begins_ms: i64::MAX,
             planned: VecDeque::new(),
             known_stored: i64::MIN,
@@ -99,21 +95,13 @@ impl ScrapeLoop {
         true
     }
 
-    /// The scheduled time of the last scrape that was stored, if there is a new one.
-    pub fn take_stored(&mut self, now_ns: u64) -> Option<i64> {
+    /// Whether it gets no scrapes any more. Call it about once a second.
+    pub fn is_unused(&mut self, now_ns: u64) -> bool {
         let stored = self.last_stored();
-        if stored <= self.known_stored {
-            return None;
+        if std::mem::replace(&mut self.known_stored, stored) != stored {
+            self.stored_ns = now_ns;
         }
-        self.known_stored = stored;
-        self.stored_ns = now_ns;
-        Some(stored)
-    }
-
-    /// Whether it is a substitute that gets no scrapes any more.
-    pub fn is_unused(&self, now_ns: u64) -> bool {
-        let idle_ms = now_ns.saturating_sub(self.stored_ns) / 1_000_000;
-        self.slots.is_empty() && idle_ms > overlap_ms(self.target.interval_ms).unsigned_abs()
+        now_ns.saturating_sub(self.stored_ns) / 1_000_000 > overlap_ms(self.target.interval_ms).unsigned_abs()
     }
 
     /// Samples per second; `None` before the first scrape.
@@ -145,7 +133,7 @@ impl koios_versions::Scraper for ScrapeLoop {
 
     fn end_series(self, end: TargetEnd) {
         self.shared.stop();
-        if self.mailbox.send(EndSeries(end, self.pool.ending_series.subscribe())).is_err() {
+        if self.mailbox.send(EndSeries(end, self.pool.writer.unfinished.subscribe())).is_err() {
             tracing::debug!(url = %self.target.url, "scraper had already stopped");
         }
     }

@@ -3,25 +3,20 @@
 //! `koios_compact::series_holdings` says what counts as held. Only raw blocks of Koios are compared. Bound: one batch at
 //! a time.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{Block, BlockMeta};
 use koios_bucket_compaction::LocalBucket;
-use koios_compact::series_holdings::{
-    LackingSamples, SERIES_MAX, SampleRank, SeriesBatch, UP, ranked_samples,
-};
+use koios_compact::series_holdings::{LackingSamples, SERIES_MAX, SeriesBatch, UP, ranked_samples};
 use koios_model::{METRIC_NAME, Matcher};
 use koios_node_storage::NodeStorage;
 use koios_scheduler::ComputePool;
 use koios_store::own_blocks::tenant_of;
 use koios_tenant::STORED_LABEL;
-use parking_lot::Mutex;
 
 use crate::compared_series::ComparedSeries;
 use crate::error::CopyError;
-use crate::open_scrapes::OpenScrapes;
 use crate::protocol::{CopyTarget, Holdings, HoldingsRequest};
 
 /// Whether a block is compared by its samples. Others are compared by their ids.
@@ -35,32 +30,6 @@ pub(crate) fn head_matchers(tenant: Option<&str>, is_up: bool) -> Vec<Matcher> {
     name.into_iter().chain([Matcher::equal(STORED_LABEL, tenant.unwrap_or_default())]).collect()
 }
 
-/// The samples of `up` that are not added yet.
-///
-/// # Errors
-/// When the head is not open, or the compute pool is full.
-pub async fn new_scrapes(
-    storage: &NodeStorage,
-    open: &Arc<Mutex<OpenScrapes>>,
-) -> Result<Vec<(u64, (i64, SampleRank))>, CopyError> {
-    let heads = storage.heads.all().map_err(CopyError::storage)?;
-    let open = open.clone();
-    let read = move || {
-        let open = open.lock();
-        let mut scrapes = Vec::new();
-        let times = |hash| (open.next_time(hash), i64::MAX);
-        for head in heads {
-            for (hash, chunks) in
-                head.select_by_hash(&head_matchers(None, true), &|hash| Some(times(hash)))?
-            {
-                scrapes.extend(ranked_samples(&chunks, times(hash), true)?.into_iter().map(|s| (hash, s)));
-            }
-        }
-        Ok::<_, koios_tsdb::TsdbError>(scrapes)
-    };
-    storage.pool.run(read).await?.map_err(CopyError::storage)
-}
-
 /// Runs work on a block on the compute pool.
 pub(crate) async fn with_block<T: Send + 'static>(
     pool: &ComputePool,
@@ -72,7 +41,7 @@ pub(crate) async fn with_block<T: Send + 'static>(
 }
 
 /// Asks a node, and checks that the answer fits the request.
-pub async fn ask(target: &dyn CopyTarget, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
+async fn ask(target: &dyn CopyTarget, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
     let holdings = target.holdings(request).await?;
     if holdings.len() != request.batch.len() {
         return Err(CopyError::refused("it answered for other series than it was asked for"));
@@ -145,12 +114,7 @@ impl Question<'_> {
             if made.batch.is_empty() {
                 continue;
             }
-            let request = &HoldingsRequest {
-                tenant: self.tenant.clone(),
-                is_up: false,
-                batch: made.batch,
-                partial_scrapes: BTreeMap::new(),
-            };
+            let request = &HoldingsRequest { tenant: self.tenant.clone(), is_up: false, batch: made.batch };
             let mut asked = Vec::new();
             for (target, error) in self.targets.iter().zip(&mut errors) {
                 asked.push(async move {
@@ -183,13 +147,7 @@ pub(crate) async fn answer(
         for head in heads {
             for (hash, chunks) in head.select_by_hash(&matchers, &|hash| lacking.wanted(hash))? {
                 let Some(times) = lacking.wanted(hash) else { continue };
-                let mut held = ranked_samples(&chunks, times, true)?;
-                for (t, rank) in held.iter_mut().filter(|_| request.is_up) {
-                    if node.heads.partial_scrapes.lacks_series(hash, *t, request.partial_scrapes.get(&hash)) {
-                        *rank = SampleRank::VALUE.min(*rank);
-                    }
-                }
-                lacking.add_samples(hash, &held);
+                lacking.add_samples(hash, &ranked_samples(&chunks, times, true)?);
             }
         }
         // The head is read before the list of blocks: samples that leave it are in a block by then.

@@ -1,6 +1,6 @@
 //! Second copies of what one node alone holds, and the hand-over of a node that leaves.
 //!
-//! - `open_scrapes` finds the scrapes that other nodes lack. `second_copies` makes the comparisons that `koios_ledger` asks for.
+//! - `second_copies` makes the comparisons that `koios_ledger` asks for.
 //! - `holdings` asks other nodes what they lack of `compared_series`, `holders` counts the copies, and `placement` sends what has
 //!   too few, to other nodes or to the shared bucket.
 //! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
@@ -18,7 +18,6 @@ pub mod holders;
 pub mod holdings;
 pub mod lost_blocks;
 mod missed_deletions;
-pub mod open_scrapes;
 pub mod placement;
 pub mod protocol;
 pub mod receiver;

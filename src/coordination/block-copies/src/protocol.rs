@@ -7,7 +7,6 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use koios_compact::series_holdings::{Lacking, SeriesBatch};
-use koios_heads::partial_scrapes::RefusedRuns;
 use koios_ledger::block_text;
 use koios_model::BlockId;
 use koios_store::block_import::backup_list::is_block_file;
@@ -99,9 +98,6 @@ pub struct HoldingsRequest {
     pub is_up: bool,
     /// The samples.
     pub batch: SeriesBatch,
-    /// For `up`: the scrapes of which the caller has refused series, by hash.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub partial_scrapes: BTreeMap<u64, RefusedRuns>,
 }
 
 /// What a node lacks of each series of a request.

@@ -1,4 +1,4 @@
-//! Prints the time per scraped sample in nanoseconds, for parsing, cache hits, staleness and output. Simple timing
+//! Prints the time per scraped sample in nanoseconds, for parsing, cache hits and output. Simple timing
 //! loops are enough, because only a few rough numbers are needed. Run with `cargo bench -p koios-scrape`.
 
 use std::fmt::Write as _;

@@ -1,7 +1,7 @@
-//! Scraping: service discovery, targets, schedule, fetching, parsing, and staleness.
+//! Scraping: service discovery, targets, schedule, fetching, and parsing.
 //!
 //! Owns service discovery (static, files, HTTP), targets after relabelling, the deterministic schedule, the
-//! fetcher with all its limits, the parsers for the exposition formats, and the scrape cache with the staleness rules.
+//! fetcher with all its limits, the parsers for the exposition formats, and the scrape cache.
 //!
 //! Does not store samples and has no timers or tasks. The caller (an actor) asks when the next scrape is due, runs the
 //! fetch, passes the result to `ScrapeLoopState::ingest` and appends the output.
@@ -27,14 +27,13 @@ pub use fetcher::{FetchResult, Fetcher};
 pub use file_sd::{FileDiscovery, static_groups};
 pub use http_sd::{HttpSdClient, source_key};
 pub use ingest::{
-    CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLimit, ScrapeLoopState, ScrapeReport,
-    ScrapedSample, SharedFamilies,
+    CacheIndex, IngestSettings, PageFamilies, ScrapeBody, ScrapeFailure, ScrapeLimit, ScrapeLoopState,
+    ScrapeReport, ScrapedSample, SharedFamilies,
 };
-pub use koios_http_client::body::BODY_MAX as PAGE_BYTES_MAX;
 pub use koios_http_client::contact::Contact;
 pub use native_histogram::NativeHistogram;
 pub use page::Page;
-pub use schedule::{next_due, start_time, timeout_when_late, write_time};
+pub use schedule::{next_due, send_time, start_time, timeout_when_late, write_time};
 pub use target::{Target, TargetGroup, populate_labels};
 pub use target_set::{GroupList, TargetCache, TargetSet, group_list};
 pub use target_status::{TargetHealth, TargetStatus};

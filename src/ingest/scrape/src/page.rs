@@ -41,13 +41,6 @@ pub struct Page {
 }
 
 impl Page {
-    /// A page of so many bytes, which the caller overwrites.
-    pub fn with_length(length: usize, format: ExpositionFormat) -> Self {
-        let mut bytes = SPARE_BUFFERS.take();
-        bytes.resize(length, 0);
-        Self { bytes, format }
-    }
-
     /// The page as input of `ScrapeLoopState::ingest`.
     pub fn body(&self) -> ScrapeBody<'_> {
         ScrapeBody { bytes: &self.bytes, format: self.format }

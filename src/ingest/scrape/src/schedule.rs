@@ -1,8 +1,8 @@
 //! The scrape schedule: a pure function of the target's key. So all nodes have the same scheduled times and use these as
 //! timestamps. Nothing is random and nothing is stored.
 //!
-//! Requests begin and samples are written at ticks that all targets have in common, so that a thread wakes once and the
-//! WAL is synced once for many scrapes.
+//! Requests begin, and samples are sent and written, at ticks that all targets have in common. So many scrapes share the
+//! waking of a thread, a message and a sync of the WAL.
 
 /// The possible times between two ticks, milliseconds. Each divides the one before.
 const TICKS_MS: [i64; 3] = [100, 50, 10];
@@ -31,6 +31,12 @@ pub fn write_time(interval_ms: i64, due_ms: i64, now_ms: i64) -> i64 {
     let tick = tick_ms(interval_ms);
     let common = now_ms + (-now_ms).rem_euclid(tick * TICKS_PER_WRITE);
     if tick > 1 && common < due_ms + interval_ms { common } else { now_ms }
+}
+
+/// When the scrape of `due_ms` goes to another node, if it is parsed at `now_ms`: one tick before that node writes.
+pub fn send_time(interval_ms: i64, due_ms: i64, now_ms: i64) -> i64 {
+    let tick = tick_ms(interval_ms);
+    write_time(interval_ms, due_ms, now_ms + tick) - tick
 }
 
 /// Time after each multiple of the interval (counted from the epoch) at which the target is due, milliseconds.

@@ -174,7 +174,7 @@ impl ScrapeMetrics {
         let help =
             "Total number of scrapes stored in a reserve slot, because another node may have made one too.";
         e.counter("koios_scrape_without_majority_total", help, &[], self.without_majority.get());
-        let help = "Total compressed size of the scrape responses passed to other nodes.";
+        let help = "Total size of the messages that pass scrapes to other nodes.";
         e.counter("koios_scrape_sent_bytes_total", help, &[], self.sent_bytes.get());
         let help = "Total number of failed attempts to pass a scrape to another node.";
         e.counter("koios_scrape_send_failures_total", help, &[], self.failed_sends.get());

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::TargetEnd;
 
+/// The markers wait this long for a last scrape that is on its way to its holders, milliseconds.
+const STORING_MS: i64 = 1_000;
+
 /// The scraper of one target.
 pub trait Scraper {
     /// Key and interval of the target.
@@ -99,7 +102,11 @@ impl<S: Scraper> EndingScrapers<S> {
     pub fn end_due(&mut self, now_ms: i64) -> bool {
         let count = self.0.len();
         let is_due = |l: &EndingScraper<S>| match (l.end, l.scraper.last_stored()) {
-            (Some(end), last_ms) => end.write_ms(last_ms) <= now_ms,
+            (Some(end), last_ms) => {
+                let awaits_scrape = last_ms.saturating_add(l.scraper.schedule().1) <= end.last_scrape_ms;
+                end.write_ms(last_ms)
+                    <= now_ms - if awaits_scrape && last_ms > i64::MIN { STORING_MS } else { 0 }
+            }
             (None, last_ms) => last_ms == i64::MIN || l.end().write_ms(last_ms) <= now_ms,
         };
         self.0.extract_if(.., |_, l| is_due(l)).for_each(|(_, l)| l.write_markers());

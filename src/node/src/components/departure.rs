@@ -65,7 +65,11 @@ impl DepartureComponents {
             clock: runtime.clock.clone(),
         });
         removal.start(&runtime.tasks);
-        block_copies::start(second_copies(wiring, &copies, "cut-copies"), &runtime.tasks);
+        block_copies::start(
+            second_copies(wiring, &copies, "cut-copies"),
+            wiring.peers.clone(),
+            &runtime.tasks,
+        );
         let calls = &cluster.calls;
         koios_membership::join::register(calls, gossip);
         admin.register(calls);

@@ -26,8 +26,8 @@ use koios_targets::scrape_exchange::{ExchangeSetup, ScrapeExchange};
 use koios_targets::scrape_jobs::ScrapeJobs;
 use koios_targets::scrape_writer::WriterSetup;
 use koios_targets::{
-    HandoverNotices, PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
-    head_reports, job_reports,
+    PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry, head_reports,
+    job_reports,
 };
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
@@ -61,8 +61,6 @@ pub struct IngestComponents {
     pub operator_rules: watch::Sender<BTreeMap<String, String>>,
     /// Scrape load of this node.
     pub scrape_load: Arc<ScrapeLoad>,
-    /// Messages from the new owners of this node's replica slots.
-    pub handover_notices: Arc<HandoverNotices>,
 }
 
 impl IngestComponents {
@@ -88,7 +86,6 @@ impl IngestComponents {
             applied: Arc::default(),
             operator_rules: watch::Sender::default(),
             scrape_load: Arc::new(ScrapeLoad::new(runtime.clock.clone())),
-            handover_notices: Arc::default(),
             runtime,
         }
     }
@@ -209,7 +206,6 @@ impl IngestComponents {
         let calls = &components.cluster.calls;
         knowledge.register(calls);
         sources.register(calls);
-        self.handover_notices.register(calls);
         self.scrape_load.register(calls, peer_notifier.clone());
         let (registry, notifier) = (&self.target_registry, components.notifier.clone());
         job_reports::register(calls, registry, self.scrape_load.clone());
@@ -217,14 +213,13 @@ impl IngestComponents {
         koios_ruler::alertmanager_discovery::register_calls(calls, notifier);
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let writer = Arc::new(self.writer_setup());
-        let exchange = self.exchange(&peer_notifier);
+        let exchange = self.exchange(wiring, &peer_notifier, &writer);
         exchange.register(calls);
         let setup = DiscoverySetup {
             pool: PoolSetup {
                 versions: self.open_versions(wiring, &peer_notifier, &writer),
                 writer,
                 exchange,
-                ending_series: Arc::default(),
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
@@ -245,7 +240,6 @@ impl IngestComponents {
                     .collect(),
                 target_registry: self.target_registry.clone(),
                 external_host: hostname(),
-                handover_notices: self.handover_notices.clone(),
                 scrape_load: self.scrape_load.clone(),
                 peers: peer_notifier,
                 first_scrapes: FirstScrapes::new(!me.generation.restarted, components.cluster.ledger.clone()),
@@ -277,7 +271,6 @@ impl IngestComponents {
             file: wiring.settings.args.storage_path.join("cluster/targets.json"),
             registers: wiring.registers.clone(),
             peers: peers.clone(),
-            heads: self.heads.clone(),
             writer: writer.clone(),
             problems: wiring.components.queries.problems.clone(),
             clock: self.runtime.clock.clone(),
@@ -285,10 +278,17 @@ impl IngestComponents {
         JobVersions::open(setup, &wiring.components.cluster.calls)
     }
 
-    fn exchange(&self, peers: &PeerNotifier) -> Arc<ScrapeExchange> {
+    fn exchange(
+        &self,
+        wiring: Wiring<'_>,
+        peers: &PeerNotifier,
+        writer: &Arc<WriterSetup>,
+    ) -> Arc<ScrapeExchange> {
         ScrapeExchange::new(ExchangeSetup {
             peers: peers.clone(),
             registry: self.target_registry.clone(),
+            writer: writer.clone(),
+            ledger: wiring.components.cluster.ledger.clone(),
             memory: self.runtime.memory.clone(),
             clock: self.runtime.clock.clone(),
         })
@@ -299,7 +299,8 @@ impl IngestComponents {
             router: Box::new(self.router.clone()),
             account: self.runtime.accounts.open("scrape", ""),
             series_limit: self.series_limit.clone(),
-            partial_scrapes: self.heads.partial_scrapes.clone(),
+            heads: self.heads.clone(),
+            unfinished: Arc::default(),
             pool: self.runtime.pool.for_work(Work::Scrape),
         }
     }

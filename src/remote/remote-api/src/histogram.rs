@@ -39,6 +39,8 @@ struct HistogramMessage {
     t: i64,
     start: i64,
     custom: Vec<f64>,
+    /// Whether another node has accepted it already.
+    is_copy: bool,
 }
 
 /// Result of decoding a histogram.
@@ -53,7 +55,19 @@ pub(crate) enum HistogramReadResult {
 
 /// Decodes one histogram. Each list entry counts against `parts`.
 pub(crate) fn read(message: &[u8], parts: &mut usize) -> Result<HistogramReadResult, ProtobufError> {
-    let mut raw = HistogramMessage::default();
+    read_into(HistogramMessage::default(), message, parts)
+}
+
+/// The same for one that another node stores. It gets only the checks of the head, because a scrape has had no others.
+pub(crate) fn read_copy(message: &[u8], parts: &mut usize) -> Result<HistogramReadResult, ProtobufError> {
+    read_into(HistogramMessage { is_copy: true, ..HistogramMessage::default() }, message, parts)
+}
+
+fn read_into(
+    mut raw: HistogramMessage,
+    message: &[u8],
+    parts: &mut usize,
+) -> Result<HistogramReadResult, ProtobufError> {
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
@@ -148,7 +162,11 @@ impl HistogramMessage {
             if !self.positive.deltas.is_empty() || !self.negative.deltas.is_empty() {
                 return Err("a histogram with float counts has buckets of integer counts".to_owned());
             }
-            check_float(&h)?;
+            if self.is_copy {
+                h.validate()?
+            } else {
+                check_float(&h)?
+            }
             return Ok(PushValue::FloatHistogram(Arc::new(h)));
         }
         if koios_model::is_stale(sum) {
@@ -173,7 +191,11 @@ impl HistogramMessage {
             negative: self.negative.deltas,
             custom_values,
         };
-        check_histogram(&h).map_err(|e| e.0)?;
+        if self.is_copy {
+            h.validate()?
+        } else {
+            check_histogram(&h).map_err(|e| e.0)?
+        }
         Ok(PushValue::Histogram(Arc::new(h)))
     }
 }

@@ -26,6 +26,8 @@ const EXEMPLARS: u8 = 1;
 const HAS_START: u8 = 1;
 const IS_HISTOGRAM: u8 = 2;
 const HAS_CUSTOM_BUCKETS: u8 = 4;
+/// The bits from this one on have the reserve slot of a scrape.
+const SLOT_SHIFT: u32 = 3;
 
 /// A reference in a log is the series' reference in its shard, followed by this many bits with the shard's number.
 pub(crate) const SHARD_BITS: u32 = 16;
@@ -70,7 +72,7 @@ pub(crate) struct Sample {
 
 /// One entry of a batch.
 pub(crate) enum Record {
-    /// With the reference of its series. Series and slot are not set.
+    /// With the reference of its series. The series is not set, and the slot only if it is a reserve slot.
     Sample(u64, Sample),
     /// With the labels of its series.
     Exemplar(Labels, Exemplar),
@@ -79,6 +81,7 @@ pub(crate) enum Record {
 /// The batch of the samples that a shard has accepted, and their times. `None` without any.
 pub(crate) fn encode_samples(
     shard: u16,
+    slot: ReplicaSlot,
     entries: &[SampleEntry],
     result: &AppendResult,
 ) -> Option<(Vec<u8>, TimeRange)> {
@@ -101,7 +104,9 @@ pub(crate) fn encode_samples(
         };
         let bits =
             |h: &EncodedHistogram| IS_HISTOGRAM | (HAS_CUSTOM_BUCKETS * u8::from(h.has_custom_buckets));
-        out.push((HAS_START * u8::from(start != 0)) | histogram.as_ref().map_or(0, bits));
+        out.push(
+            slot.0 << SLOT_SHIFT | (HAS_START * u8::from(start != 0)) | histogram.as_ref().map_or(0, bits),
+        );
         put_varint(&mut out, id.0.wrapping_sub(last_id) as i64);
         put_varint(&mut out, entry.t.wrapping_sub(last_t));
         out.extend_from_slice(&v.to_le_bytes());
@@ -142,7 +147,8 @@ pub(crate) fn decode_batch(mut bytes: &[u8], mut visit: impl FnMut(Record)) -> O
     while let Some(&bits) = input.split_off_first() {
         id = id.wrapping_add(get_varint(input)? as u64);
         t = t.wrapping_add(get_varint(input)?);
-        let mut sample = Sample { t, v: get_float(input)?, ..Sample::default() };
+        let slot = ReplicaSlot(bits >> SLOT_SHIFT);
+        let mut sample = Sample { slot, t, v: get_float(input)?, ..Sample::default() };
         if bits & HAS_START != 0 {
             sample.start = t.wrapping_sub(get_varint(input)?);
         }
@@ -282,11 +288,17 @@ mod tests {
             entry(-5, HeadValue::FloatHistogram(Arc::new(custom))),
         ];
         let (refs, rejected) = ([9, 0, 4].map(SeriesRef).to_vec(), vec![(1, RejectReason::TooOld)]);
-        let (bytes, times) =
-            encode_samples(3, &entries, &AppendResult { refs, rejected, ..Default::default() }).unwrap();
+        let (bytes, times) = encode_samples(
+            3,
+            ReplicaSlot(6),
+            &entries,
+            &AppendResult { refs, rejected, ..Default::default() },
+        )
+        .unwrap();
         let mut found = Vec::new();
         decode_batch(&bytes, |record| {
             let Record::Sample(reference, s) = record else { panic!("an exemplar") };
+            assert_eq!(s.slot, ReplicaSlot(6));
             found.push((reference, s.t, s.start, s.v, s.histogram.map(|h| h.has_custom_buckets)));
         });
         assert_eq!(found, [(9 << 16 | 3, 70, 3, 1.5, None), (4 << 16 | 3, -5, 0, 2.5, Some(true))]);

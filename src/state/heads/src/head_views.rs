@@ -17,8 +17,8 @@ use koios_telemetry::MetricWriter;
 use koios_tsdb::{self as tsdb, HeadState, HeadStats, HeadView, SeriesExemplars};
 
 use crate::head_metrics::WalMetrics;
-use crate::partial_scrapes::PartialScrapes;
 use crate::push_activity::PushActivity;
+use crate::shard_routing::SeriesId;
 
 /// Values per shard among which `largest_value` looks for the largest sum.
 const LARGEST: usize = 100;
@@ -42,8 +42,6 @@ pub struct HeadViews {
     pub arrivals: OnceLock<Arc<ArrivalLog>>,
     /// Whether samples are being pushed.
     pub pushes: Arc<PushActivity>,
-    /// The scrapes of which the shards have refused series.
-    pub partial_scrapes: Arc<PartialScrapes>,
     views: Vec<ArcSwapOption<HeadView>>,
 }
 
@@ -54,7 +52,6 @@ impl HeadViews {
             wal_metrics: WalMetrics::default(),
             arrivals: OnceLock::new(),
             pushes: Arc::default(),
-            partial_scrapes: Arc::default(),
             views: (0..shards).map(|_| ArcSwapOption::empty()).collect(),
         }
     }
@@ -67,6 +64,22 @@ impl HeadViews {
     /// The view of one shard, if that is open.
     pub fn of_shard(&self, shard: usize) -> Option<Arc<HeadView>> {
         self.views.get(shard)?.load_full()
+    }
+
+    /// The labels of a series, while the head has it.
+    pub fn labels(&self, id: SeriesId) -> Option<koios_model::Labels> {
+        let (shard, reference) = id.split();
+        Some(self.of_shard(shard)?.series(reference)?.1)
+    }
+
+    /// Calls `visit` with `Labels::hash64` of each of these series, or with `None` if the head does not have it.
+    pub fn label_hashes(&self, ids: &[SeriesId], mut visit: impl FnMut(Option<u64>)) {
+        for of_shard in ids.chunk_by(|a, b| a.split().0 == b.split().0) {
+            match self.of_shard(of_shard[0].split().0) {
+                Some(view) => view.label_hashes(of_shard.iter().map(|id| id.split().1), &mut visit),
+                None => of_shard.iter().for_each(|_| visit(None)),
+            }
+        }
     }
 
     /// Number of shards.

@@ -56,7 +56,7 @@ impl LargeAppend {
         let from = self.done.refs.len();
         let to = from + part_len(&self.batch.entries[from..]);
         let open = self.open.get_or_insert_with(|| shard.begin_parts());
-        let part = shard.append_part(open, &self.batch.entries[from..to], self.batch.is_pushed)?;
+        let part = shard.append_part(open, &self.batch, from..to)?;
         self.done.lsn = part.lsn;
         self.done.refs.extend(part.refs);
         self.done.zeros.extend(part.zeros);

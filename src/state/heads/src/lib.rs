@@ -8,7 +8,6 @@ pub mod head_views;
 pub mod large_append;
 pub mod limits;
 pub mod local_push;
-pub mod partial_scrapes;
 pub mod pending_copies;
 pub mod push_activity;
 pub mod refused_sources;

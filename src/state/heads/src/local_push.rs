@@ -45,6 +45,16 @@ pub struct LocalPush {
     activity: Arc<PushActivity>,
 }
 
+/// A value as the head takes it.
+#[inline(always)]
+pub fn head_value(value: &PushValue) -> HeadValue {
+    match value {
+        PushValue::Float(v) => HeadValue::Float(*v),
+        PushValue::Histogram(h) => HeadValue::Histogram(h.clone()),
+        PushValue::FloatHistogram(h) => HeadValue::FloatHistogram(h.clone()),
+    }
+}
+
 /// A batch that is being written.
 struct BatchWrite<'a> {
     batch: &'a PushBatch,
@@ -116,11 +126,7 @@ impl LocalPush {
 
     #[inline(always)]
     fn sample_write(&self, series: WriteKey, sample: &PushSample) -> SampleWrite {
-        let v = match &sample.v {
-            PushValue::Float(v) => HeadValue::Float(*v),
-            PushValue::Histogram(h) => HeadValue::Histogram(h.clone()),
-            PushValue::FloatHistogram(h) => HeadValue::FloatHistogram(h.clone()),
-        };
+        let v = head_value(&sample.v);
         let has_start = sample.start != 0 && self.start_timestamps;
         SampleWrite { series, t: sample.t, v: if has_start { v.with_start(sample.start) } else { v } }
     }

@@ -6,8 +6,8 @@
 use koios_model::{Exemplar, Labels, ReplicaSlot};
 use koios_tenant::names::stored_labels;
 use koios_tsdb::{
-    AppendBatch, AppendResult, ExemplarRejectReason, HeadValue, RejectReason, SampleEntry, SeriesKey,
-    SeriesRef,
+    AppendBatch, AppendResult, ExemplarRejectReason, HeadValue, RejectReason, ReserveScrape, SampleEntry,
+    SeriesKey, SeriesRef,
 };
 
 /// The number of a shard is a `u16`. A data directory keeps all shards that it ever had, so it may exceed `SHARDS_MAX`.
@@ -16,16 +16,17 @@ const SHARD_SHIFT: u32 = u64::BITS - u16::BITS;
 const SHARDS_MAX: usize = 8;
 
 /// Identifies a series in later writes, without its labels.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SeriesId(pub u64);
 
 impl SeriesId {
-    fn new(shard: usize, reference: SeriesRef) -> Self {
+    /// That of a series in a shard.
+    pub fn new(shard: usize, reference: SeriesRef) -> Self {
         Self((shard as u64) << SHARD_SHIFT | reference.0)
     }
 
     #[inline]
-    fn split(self) -> (usize, SeriesRef) {
+    pub(crate) fn split(self) -> (usize, SeriesRef) {
         ((self.0 >> SHARD_SHIFT) as usize, SeriesRef(self.0 & ((1 << SHARD_SHIFT) - 1)))
     }
 }
@@ -138,6 +139,13 @@ impl RoutedWrites {
             has_labels: false,
             rejected: Vec::new(),
         }
+    }
+
+    /// Makes it a scrape in a reserve slot, or in none.
+    #[must_use]
+    pub fn with_reserve(mut self, reserve: Option<ReserveScrape>) -> Self {
+        self.parts.iter_mut().for_each(|(batch, _)| batch.reserve = reserve);
+        self
     }
 
     /// Adds the next sample to a batch.

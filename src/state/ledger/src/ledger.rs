@@ -16,7 +16,7 @@ use crate::ranges::RangeSet;
 
 /// How long it may take to detect that a peer is lost, milliseconds.
 pub const FAILURE_DETECTION_MS: i64 = 20_000;
-/// A peer that has become ready stores scrapes after this time, milliseconds. The comparison of scrapes finds later ones that it lacks.
+/// A peer that has become ready stores scrapes after this time, milliseconds. `OpenScrapes` finds later ones that it lacks.
 pub const FIRST_COPY_MS: i64 = 2_000;
 
 /// Where all copies of some data may be.
@@ -47,7 +47,7 @@ pub enum Event<'a> {
     PeersAbsent { scope: Scope, now_ms: i64 },
     /// They get one, once a peer has had `linger_ms` to take over.
     PeersPresent { scope: Scope, now_ms: i64, linger_ms: i64 },
-    /// A round of the comparison of scrapes has ended. `due` is to be copied, `recent` is only published so far, and all
+    /// A round of `OpenScrapes` has ended. `due` is to be copied, `recent` is only published so far, and all
     /// scrapes before `until` are in one of these or on another node.
     ScrapesCompared { due: &'a UnreplicatedRanges, recent: &'a UnreplicatedRanges, until: i64 },
     /// The node holds nothing before this time.

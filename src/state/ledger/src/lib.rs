@@ -2,6 +2,7 @@
 //! warnings, health and `safe-to-stop`. `docs/internals/decisions/ledger.md` has the rules.
 //!
 //! - The `Ledger` takes events. It consists of `ranges` of time and of `blocks`.
+//! - `OpenScrapes` finds the scrapes that no other node has confirmed.
 //! - `Repair` decides what is compared next, in the order of `copy_plan`, and when a range ends.
 //! - `removal` takes over the time of nodes and disks that are gone for good.
 //!
@@ -12,6 +13,7 @@ mod blocks;
 pub mod copy_plan;
 mod file;
 mod ledger;
+pub mod open_scrapes;
 mod ranges;
 pub mod removal;
 pub mod repair;

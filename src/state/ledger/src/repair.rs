@@ -153,6 +153,20 @@ impl Repair {
     /// Has a time compared again of which a peer has lost a block.
     pub fn peer_lost_block(&mut self, ledger: &mut Ledger, times: TimeRange) {
         ledger.apply(Event::PeerLostBlock(times));
+        self.doubt(times);
+    }
+
+    /// The first time of the head that is still to be compared although it is not declared.
+    pub(crate) fn doubted_from(&self) -> Option<i64> {
+        let running = match self.head_work {
+            Some(HeadWork::Doubt(part)) => Some(part),
+            _ => None,
+        };
+        self.doubt.into_iter().chain(running).map(|times| times.from).min()
+    }
+
+    /// Has a time of the head compared, which meanwhile counts as copied.
+    pub(crate) fn doubt(&mut self, times: TimeRange) {
         let before = self.doubt.unwrap_or(times);
         self.doubt =
             Some(TimeRange { from: before.from.min(times.from), until: before.until.max(times.until) });

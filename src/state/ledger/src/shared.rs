@@ -9,20 +9,26 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::file::LedgerFile;
 use crate::ledger::{Event, Ledger, Scope};
+use crate::open_scrapes::OpenScrapes;
 
 /// Clones share the ledger. The publisher of the node's state saves and publishes it twice a second.
 #[derive(Clone, Debug)]
-pub struct SharedLedger(Arc<Mutex<(LedgerFile, Ledger)>>);
+pub struct SharedLedger(Arc<Mutex<(LedgerFile, Ledger)>>, Arc<Mutex<OpenScrapes>>);
 
 impl SharedLedger {
     /// Reads the file in `dir`.
     pub fn open(dir: &Path, now_ms: i64) -> Self {
-        Self(Arc::new(LedgerFile::open(dir, now_ms).into()))
+        Self(Arc::new(LedgerFile::open(dir, now_ms).into()), Arc::default())
     }
 
     /// The ledger. Do not read or change the own record in gossip meanwhile: `publish` locks that first.
     pub fn lock(&self) -> MappedMutexGuard<'_, Ledger> {
         MutexGuard::map(self.0.lock(), |(_, ledger)| ledger)
+    }
+
+    /// The scrapes that are not confirmed yet. They have a lock of their own, because each scrape takes it. Take it after that of the ledger.
+    pub fn open_scrapes(&self) -> MutexGuard<'_, OpenScrapes> {
+        self.1.lock()
     }
 
     /// Applies an event, and leaves the rest to the publisher.

@@ -22,7 +22,7 @@ use crate::error::TsdbError;
 use crate::head::HeadView;
 use crate::head::cell::CellId;
 use crate::head::isolation::VisibleBatches;
-use crate::head::series::{ChunkRule, SeriesPage, push_clipped, range_end};
+use crate::head::series::{SeriesPage, push_clipped, range_end};
 use crate::shard::EndedSeries;
 
 /// Samples per chunk when overlapping chunks of several shards are merged.
@@ -190,12 +190,13 @@ struct ListedSeries {
     labels: InternedList,
     /// Reference, cell and shard of each series.
     locations: Vec<(u64, CellId, u32)>,
-    shards: Vec<(Vec<Arc<SeriesPage>>, ChunkRule)>,
+    shards: Vec<(Vec<Arc<SeriesPage>>, Arc<HeadView>)>,
+    slot: ReplicaSlot,
 }
 
 impl ListedSeries {
     fn new(views: &[Arc<HeadView>], wanted: &CutSeries) -> Result<Self, TsdbError> {
-        let mut listed = Self::default();
+        let mut listed = Self { slot: wanted.slot, ..Self::default() };
         for (view, shard) in views.iter().zip(0..) {
             let (before, ended) =
                 (listed.locations.len(), wanted.ended.as_ref().map(|all| &all[shard as usize]));
@@ -203,7 +204,9 @@ impl ListedSeries {
                 let mut table = None;
                 let done = view.for_each_matching(&wanted.matchers, &mut |index, ordinal| {
                     let series = &index.series[ordinal as usize];
-                    if series.slot == wanted.slot
+                    let slots = || view.reserve_times.read().of(series.id, series.slot, (i64::MIN, i64::MAX));
+                    if (series.slot == wanted.slot
+                        || slots().is_some_and(|slots| slots.all().contains(&wanted.slot)))
                         && ended.is_none_or(|ended| ended.contains(series.id))
                         && wanted.times.as_ref().is_none_or(|times| times.contains_key(&series.hash))
                     {
@@ -219,7 +222,7 @@ impl ListedSeries {
                 listed.labels.series.truncate(before);
                 listed.locations.truncate(before);
             }
-            listed.shards.push((view.index.read().pages.clone(), view.rule()));
+            listed.shards.push((view.index.read().pages.clone(), view.clone()));
         }
         Ok(listed)
     }
@@ -227,11 +230,20 @@ impl ListedSeries {
     /// Adds the chunks of the series at a position that overlap `mint..=last`.
     fn read(&self, position: usize, mint: i64, last: i64, out: &mut Vec<Chunk>) -> Result<(), TsdbError> {
         let (id, cell, shard) = self.locations[position];
-        let (pages, rule) = &self.shards[shard as usize];
-        let state = pages[cell.page()].cell(cell.offset()).lock();
+        let (pages, view) = &self.shards[shard as usize];
+        let (state, first) = (pages[cell.page()].cell(cell.offset()).lock(), out.len());
         // The cell may belong to another series by now. Then this one has no samples any more.
         if state.id == id {
-            state.read(mint, last, VisibleBatches::ALL, *rule, out)?;
+            state.read(mint, last, VisibleBatches::ALL, view.rule(), out)?;
+        }
+        drop(state);
+        // After the samples, some of which may have come since the series was listed.
+        let own = self.labels.series[position].slot;
+        let slots = view.reserve_times.read().of(id, own, (mint, last));
+        match slots {
+            Some(slots) => slots.select(self.slot, &out.split_off(first), out)?,
+            None if own != self.slot => out.truncate(first),
+            None => {}
         }
         Ok(())
     }

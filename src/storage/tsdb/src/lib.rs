@@ -24,6 +24,7 @@ mod error;
 mod head;
 mod options;
 pub mod prometheus_import;
+mod reserve_times;
 mod series_limit;
 mod shard;
 mod types;
@@ -42,7 +43,7 @@ pub use shard::{
 };
 pub use types::{
     AppendBatch, AppendResult, ExemplarAppendResult, ExemplarEntry, ExemplarRejectReason, ExemplarStats,
-    HeadValue, Lsn, RejectReason, SampleEntry, SeriesExemplars, SeriesKey, SeriesRef,
+    HeadValue, Lsn, RejectReason, ReserveScrape, SampleEntry, SeriesExemplars, SeriesKey, SeriesRef,
 };
 pub use wal::fields::BadRecord;
 pub use wal::{WalFile, WalFileKind, WalSyncer, segment_numbers};

@@ -169,6 +169,21 @@ pub struct AppendBatch {
     pub names_scraped_series: bool,
     /// Whether it may be the backlog of a sender. See `ShardOptions::backlog_ms`.
     pub is_pushed: bool,
+    /// Set if it is a scrape in a reserve slot.
+    pub reserve: Option<ReserveScrape>,
+}
+
+/// A scrape that loses against any other of its interval in a lower slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReserveScrape {
+    /// The key of its target.
+    pub target: u64,
+    /// The slot in which readers find its samples.
+    pub slot: ReplicaSlot,
+    /// Its scheduled time.
+    pub t: i64,
+    /// That of the target's last scrape before it on this node.
+    pub previous: i64,
 }
 
 /// One exemplar of one series.

@@ -1,11 +1,13 @@
 //! The request of a scraper to its target.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::{AbortHandle, abortable};
 use koios_model::ReplicaSlot;
-use koios_scrape::{Contact, FetchResult, start_time, timeout_when_late};
+use koios_scrape::{Contact, FetchResult, ScrapeFailure, start_time, timeout_when_late};
+use koios_targets::scrape::Scrape;
 
 use super::Scraper;
 
@@ -43,16 +45,44 @@ impl Scraper {
                 Ok(page) => page.bytes.len() > INLINE_PAGE_BYTES,
                 Err(failure) => failure.is_too_big() || fetched.seconds > INLINE_FAILURE_SECONDS,
             };
-            me.take_result(due, fetched, contact.is_connected());
+            let (failure, is_reached) = (fetched.body.as_ref().err().cloned(), contact.is_connected());
+            me.has_timed_out = failure.is_some()
+                && fetched.seconds * 1000.0 >= TIMED_OUT_SHARE * me.target.timeout_ms as f64;
+            me.parse(due, fetched, ctx, move |me, scrape, _| {
+                me.take_result(due, scrape, failure, is_reached)
+            });
+        }));
+    }
+
+    fn parse(
+        &mut self,
+        due: i64,
+        fetched: FetchResult,
+        ctx: &mut Context<Self>,
+        then: impl FnOnce(&mut Self, Arc<Scrape>, &mut Context<Self>) + 'static,
+    ) {
+        let parsed = self.writer.clone().parse(due, self.settings.clone(), fetched);
+        ctx.spawn(parsed.into_actor(self).map(move |parsed, me, ctx| {
+            // A node that stops leaves the interval to the others, because it could not store its own copy.
+            match parsed.map_err(|e| me.replace_writer(&e)) {
+                Ok(scrape) if !me.setup.router.is_closed() => then(me, scrape, ctx),
+                _ => {
+                    me.at_once = false;
+                    me.shared.turns.lock().abandon_requests();
+                }
+            }
             me.proceed(ctx);
         }));
     }
 
-    fn take_result(&mut self, due: i64, fetched: FetchResult, is_reached: bool) {
-        let failure = fetched.body.as_ref().err().cloned();
-        self.has_timed_out =
-            failure.is_some() && fetched.seconds * 1000.0 >= TIMED_OUT_SHARE * self.target.timeout_ms as f64;
-        let (scrape, now_ms) = (self.shared.own_scrape(due, fetched), self.setup.clock.now_ms());
+    fn take_result(
+        &mut self,
+        due: i64,
+        scrape: Arc<Scrape>,
+        failure: Option<ScrapeFailure>,
+        is_reached: bool,
+    ) {
+        let now_ms = self.setup.clock.now_ms();
         let mut turns = self.shared.turns.lock();
         self.unreached = match failure {
             Some(failure) if is_reached && failure.may_be_of_node => {
@@ -69,9 +99,10 @@ impl Scraper {
     pub(super) fn fetch_at_once(&mut self, ctx: &mut Context<Self>) {
         let now_ms = self.setup.clock.now_ms();
         ctx.spawn(self.request(now_ms, Contact::default()).into_actor(self).map(move |fetched, me, ctx| {
-            let scrape = me.shared.own_scrape(now_ms, fetched);
-            me.shared.turns.lock().lead();
-            me.store(now_ms, ReplicaSlot(0), scrape, ctx);
+            me.parse(now_ms, fetched, ctx, move |me, scrape, ctx| {
+                me.shared.turns.lock().lead();
+                me.store(now_ms, ReplicaSlot(0), scrape, ctx);
+            });
         }));
     }
 

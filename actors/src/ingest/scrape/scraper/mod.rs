@@ -1,9 +1,9 @@
-//! Scraper: makes or takes the scrapes of one target, and owns its staleness cache.
+//! Scraper: makes or takes the scrapes of one target.
 //!
 //! Carries out the actions of `koios_placement::scrape_turns`: it calls the other holders (`scrape_exchange`), fetches on
 //! its own thread (`fetching`), and has scrapes stored (`storing`). `lastScrape` in `/api/v1/targets` changes only when
-//! the samples are acknowledged. Bound: 2 messages. After a panic it starts with an empty cache and writes no stale
-//! markers.
+//! the samples are acknowledged. Bound: 2 messages. After a panic it knows no scrape, and leaves the staleness markers of the next one
+//! to the other holder.
 
 mod fetching;
 mod storing;
@@ -14,12 +14,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
-use koios_placement::scrape_turns::{OfferReply, Progress, TurnAction};
+use koios_placement::scrape_turns::{Progress, TurnAction};
 use koios_scrape::{Fetcher, IngestSettings, Target};
 use koios_targets::failure_log::FailureLog;
 use koios_targets::job_targets::ActiveTarget;
 use koios_targets::missed_scrapes::RecentGaps;
-use koios_targets::scrape_exchange::{Scrape, SharedTurns};
+use koios_targets::scrape::Scrape;
+use koios_targets::scrape_exchange::SharedTurns;
 use koios_targets::scrape_writer::ScrapeWriter;
 use koios_versions::TargetEnd;
 
@@ -64,8 +65,9 @@ pub(super) struct Scraper {
     shared: Arc<SharedTurns>,
     /// The scrape before the first scheduled time (`first_scrapes`) is not stored yet.
     at_once: bool,
-    /// `None` before the first scrape, and while it stores one.
-    writer: Option<Box<ScrapeWriter>>,
+    writer: ScrapeWriter,
+    /// The `settings` when the last scrape was stored. `None` while no series has to be ended.
+    stored_settings: Option<Arc<IngestSettings>>,
     request: Option<fetching::Request>,
     /// Whether the next fetch runs on the network runtime.
     is_heavy: bool,
@@ -97,13 +99,14 @@ impl Scraper {
         shared.turns.lock().stored();
         Self {
             settings: job.settings.for_target(&target),
+            writer: ScrapeWriter::new(pool.writer.clone(), target.clone(), active.families.clone()),
             setup: pool,
             job,
             target,
             active,
             shared,
             at_once,
-            writer: None,
+            stored_settings: None,
             request: None,
             is_heavy: false,
             unreached: None,
@@ -170,15 +173,16 @@ impl Scraper {
             }
             TurnAction::Fetch => self.fetch(due, ctx),
             TurnAction::Offer(to, scrape) => {
-                let call = self.setup.net.spawn(exchange.offer(self.target.clone(), due, to, scrape));
+                let call = exchange.offer(self.target.clone(), self.writer.clone(), to, scrape);
                 ctx.spawn(call.into_actor(self).map(move |reply, me, ctx| {
-                    let reply = reply.unwrap_or(OfferReply::NoAnswer);
                     me.shared.turns.lock().offered(me.setup.clock.now_ms(), due, reply);
                     me.proceed(ctx);
                 }));
             }
             TurnAction::Store(slot, scrape) => self.store(due, slot, scrape, ctx),
-            TurnAction::Skip => self.skip(due, ctx),
+            TurnAction::Skip | TurnAction::SkipAndEnd => {
+                self.skip(due, matches!(action, TurnAction::SkipAndEnd), ctx)
+            }
         }
     }
 }
@@ -221,7 +225,7 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
 }
 
 /// Has a scraper that was stopped write stale markers, because its target is gone or gives way to another. The receiver is
-/// that of `PoolSetup::ending_series`.
+/// that of `WriterSetup::unfinished`.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct EndSeries(pub TargetEnd, pub tokio::sync::watch::Receiver<()>);
@@ -231,7 +235,7 @@ impl Handler<BoundedMessage<EndSeries>> for Scraper {
 
     fn handle(&mut self, m: BoundedMessage<EndSeries>, ctx: &mut Context<Self>) {
         self.end = Some(m.body);
-        self.shared.turns.lock().abandon();
+        self.shared.turns.lock().abandon_requests();
         self.proceed(ctx);
     }
 }

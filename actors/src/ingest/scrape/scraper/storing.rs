@@ -1,14 +1,14 @@
 //! How a scraper stores a scrape, and what it then shows on `/targets`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use koios_model::{Labels, ReplicaSlot};
+use koios_model::ReplicaSlot;
+use koios_scheduler::compute_pool::ComputeError;
 use koios_scrape::write_time;
-use koios_targets::scrape_exchange::{Changes, Scrape};
+use koios_targets::scrape::Scrape;
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
 use tokio::sync::watch;
@@ -23,26 +23,22 @@ impl Scraper {
         scrape: Arc<Scrape>,
         ctx: &mut Context<Self>,
     ) {
-        let writer = self.writer.take().unwrap_or_else(|| {
-            ScrapeWriter::new(&self.setup.writer, &self.target, &self.active, self.settings.clone())
-        });
         self.advance(due, scrape.is_own());
-        self.shared.set_written(&self.target, due, &scrape);
+        self.stored_settings = Some(self.settings.clone());
         if slot != ReplicaSlot(0) {
             self.setup.target_registry.metrics.without_majority.inc();
         }
         let now = self.setup.clock.now_ms();
         let wait_ms = if self.at_once { 0 } else { write_time(self.target.interval_ms, due, now) - now };
         let pause = (wait_ms > 0).then(|| tokio::time::sleep(Duration::from_millis(wait_ms as u64)));
-        let agree = self.agree_on_changes(due, scrape.clone());
-        let work = writer.store(due, slot, self.settings.clone(), scrape, pause, agree);
+        let work = self.writer.clone().store(scrape.clone(), slot, pause);
         ctx.spawn(work.into_actor(self).map(move |stored, me, ctx| {
             match stored {
-                Ok((writer, outcome)) => {
-                    me.writer = Some(writer);
+                Ok(outcome) => {
+                    me.setup.exchange.conclude(&me.target, &me.shared, &scrape, &outcome);
                     me.finish(due, outcome);
                 }
-                Err(e) => tracing::error!(err = %e, url = %me.target.url, "internal error while scraping"),
+                Err(e) => me.replace_writer(&e),
             }
             me.at_once = false;
             me.shared.turns.lock().stored();
@@ -50,23 +46,10 @@ impl Scraper {
         }));
     }
 
-    /// Lets peers fetch the changes of a parsed scrape, and fetches theirs if this node lacks the scrape before.
-    fn agree_on_changes(
-        &self,
-        due: i64,
-        scrape: Arc<Scrape>,
-    ) -> impl AsyncFnOnce(Option<Changes>) -> Option<HashMap<Labels, u64>> + use<> {
-        let setup = self.setup.clone();
-        let shared = self.shared.clone();
-        let key = self.target.key;
-        async move |own: Option<Changes>| {
-            let own = own.map(Arc::new);
-            shared.set_parsed(due, own.clone());
-            if !scrape.lacks_changes() {
-                return None;
-            }
-            setup.net.spawn(setup.exchange.clone().agree_on_changes(key, due, scrape, own?)).await.ok()
-        }
+    pub(super) fn replace_writer(&mut self, error: &ComputeError) {
+        tracing::error!(err = %error, url = %self.target.url, "internal error while scraping");
+        self.writer =
+            ScrapeWriter::new(self.setup.writer.clone(), self.target.clone(), self.active.families.clone());
     }
 
     /// Notes that the interval of `due` has its scrape, and counts those before it that have got none here.
@@ -90,10 +73,10 @@ impl Scraper {
     }
 
     fn finish(&mut self, due: i64, outcome: ScrapeOutcome) {
-        let ScrapeOutcome { mut report, seconds, stored, refused, .. } = outcome;
-        match stored {
-            Ok(()) => self.active.stored.store(due, Ordering::Release),
-            Err(e) => {
+        let ScrapeOutcome { mut report, seconds, error, refused, .. } = outcome;
+        match error {
+            None => self.active.stored.store(due, Ordering::Release),
+            Some(e) => {
                 report.up = false;
                 report.error = Some(format!("the samples were not stored: {e}"));
             }
@@ -138,28 +121,27 @@ impl Scraper {
     }
 
     /// Only other nodes have this scrape. If it is the first with new settings, they do not know the series that end with it.
-    pub(super) fn skip(&mut self, due: i64, ctx: &mut Context<Self>) {
+    pub(super) fn skip(&mut self, due: i64, must_end: bool, ctx: &mut Context<Self>) {
         self.advance(due, false);
         self.active.stored.store(due, Ordering::Release);
-        if self.writer.as_ref().is_some_and(|writer| !writer.has_settings(&self.settings)) {
+        if self.stored_settings.as_ref().is_some_and(|stored| must_end || *stored != self.settings) {
             self.write_markers(due, None, ctx);
         }
     }
 
     /// Writes the staleness markers of a removed target.
     pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
-        if let Some(EndSeries(end, pending)) = self.end.take_if(|_| self.writer.is_some()) {
+        if let Some(EndSeries(end, pending)) = self.end.take().filter(|_| self.stored_settings.is_some()) {
             self.write_markers(end.time(self.last_due), Some(pending), ctx);
         }
     }
 
     fn write_markers(&mut self, at: i64, pending: Option<watch::Receiver<()>>, ctx: &mut Context<Self>) {
-        let Some(writer) = self.writer.take() else { return };
-        ctx.spawn(writer.end(at).into_actor(self).map(move |ended, _, _| {
+        self.stored_settings = None;
+        ctx.spawn(self.writer.clone().end(at).into_actor(self).map(move |ended, _, _| {
             drop(pending);
-            let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
             if let Err(err) = ended {
-                tracing::warn!(err, "could not write stale markers for a removed or changed target");
+                tracing::warn!(%err, "could not write stale markers for a removed or changed target");
             }
         }));
     }

@@ -1,11 +1,18 @@
 //! The balancer in a small simulated cluster: it evens out the loads, and every slot is scraped at all times.
 
 use super::*;
-use crate::scrape_handover::{HandoverAction, HandoverTarget, ScrapeHandover};
+use crate::scrape_handover::{HandoverTarget, ScrapeHandover};
 use koios_test_members::{member, view_of};
 use proptest::prelude::*;
 
 const S: u64 = 1_000_000_000;
+
+fn slots(node: &ScrapeHandover, with_leaving: bool) -> impl Iterator<Item = SlotKey> {
+    node.held()
+        .iter()
+        .filter(move |(_, held)| with_leaving || !held.is_leaving)
+        .map(|(key, held)| (*key, held.slot))
+}
 
 /// Scraping nodes in one process; gossip and messages take a second.
 struct Cluster {
@@ -62,25 +69,18 @@ impl Cluster {
         let now_ms = (now / 1_000_000) as i64;
         for i in 0..self.names.len() {
             let (view, targets) = (self.view(i), self.targets());
-            let steps = self.handovers[i].update_with_assignments(
-                now,
-                &view,
-                self.replicas,
-                &targets,
-                &self.balances[i].assignments(),
-            );
-            self.tell(i, steps)?;
+            let moves = self.balances[i].assignments();
+            prop_assert!(self.handovers[i].update(now, &view, self.replicas, &targets, &moves).is_empty());
             if (now / S).is_multiple_of(15) {
-                let running: Vec<SlotKey> = self.handovers[i].running().collect();
-                for at in running {
-                    self.last.insert((i, at), now_ms);
-                    let steps = self.handovers[i].scrape_stored(at.0, at.1, now_ms);
-                    self.tell(i, steps)?;
+                self.last.extend(slots(&self.handovers[i], true).map(|at| ((i, at), now_ms)));
+                for key in Vec::from_iter(self.handovers[i].leaving()) {
+                    let is_holder = |h: &ScrapeHandover| slots(h, false).any(|at| at.0 == key);
+                    if self.handovers.iter().filter(|h| is_holder(h)).count() >= usize::from(self.replicas) {
+                        self.handovers[i].forget(key);
+                    }
                 }
             }
-            let held: Vec<HeldSlot> = self.handovers[i]
-                .running()
-                .filter(|(key, slot)| !self.handovers[i].is_lingering(*key, *slot))
+            let held: Vec<HeldSlot> = slots(&self.handovers[i], false)
                 .map(|(key, slot)| HeldSlot {
                     key,
                     slot,
@@ -103,30 +103,11 @@ impl Cluster {
         Ok(())
     }
 
-    fn tell(&mut self, of: usize, steps: Vec<HandoverAction>) -> Result<(), TestCaseError> {
-        for step in steps {
-            match step {
-                HandoverAction::NotifyOwner { to, key, slot, since_ms } => {
-                    let to = self.names.iter().position(|n| *n == to).unwrap();
-                    let steps = self.handovers[to].covered_by_peer(key, slot, since_ms);
-                    self.tell(to, steps)?;
-                }
-                HandoverAction::Ask { to, key, slot } => {
-                    let to = self.names.iter().position(|n| *n == to).unwrap();
-                    self.handovers[to].asked(key, slot, &self.names[of]);
-                }
-                HandoverAction::Stop { mark_stale, .. } => prop_assert!(!mark_stale, "nothing vanished"),
-                HandoverAction::Start { .. } => {}
-            }
-        }
-        Ok(())
-    }
-
     /// Number of nodes that scrape each slot.
     fn scrapers(&self) -> BTreeMap<SlotKey, usize> {
         let mut out = BTreeMap::new();
         for h in &self.handovers {
-            h.running().for_each(|at| *out.entry(at).or_default() += 1);
+            slots(h, true).for_each(|at| *out.entry(at).or_default() += 1);
         }
         out
     }
@@ -143,9 +124,7 @@ impl Cluster {
     }
 
     fn real_loads(&self) -> Vec<f64> {
-        let held = |h: &ScrapeHandover| {
-            h.running().filter(|(k, s)| !h.is_lingering(*k, *s)).map(|(k, _)| self.rates[&k]).sum()
-        };
+        let held = |h: &ScrapeHandover| slots(h, false).map(|(k, _)| self.rates[&k]).sum();
         self.handovers.iter().map(held).collect()
     }
 }

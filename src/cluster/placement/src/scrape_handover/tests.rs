@@ -1,4 +1,4 @@
-//! Scrape handover between simulated nodes: which node runs which loop, when a loop ends, and how.
+//! Scrape handover between simulated nodes: which node holds a target, and when it ends.
 
 use super::*;
 use koios_cluster::gossip::gossip_keys::NodeState;
@@ -37,119 +37,37 @@ fn moving() -> u64 {
     (0..).find(|k| slot_owners(&view("a", &["a", "b"]), *k, 1)[0].name == "b").unwrap()
 }
 
-impl ScrapeHandover {
-    /// Like `update_with_assignments`, without reassigned slots.
-    pub(crate) fn update(
-        &mut self,
-        now_ns: u64,
-        view: &ClusterView,
-        replicas: u8,
-        targets: &[HandoverTarget],
-    ) -> Vec<HandoverAction> {
-        self.update_with_assignments(now_ns, view, replicas, targets, &SlotAssignments::default())
-    }
-
-    /// All running loops, including those that are being handed over.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (u64, ReplicaSlot)> + '_ {
-        self.loops.keys().copied()
-    }
+/// Whether the target has vanished, and otherwise whether it is held and leaving.
+fn update(
+    node: &mut ScrapeHandover,
+    now_ns: u64,
+    view: &ClusterView,
+    targets: &[HandoverTarget],
+) -> (bool, Option<bool>) {
+    let vanished = node.update(now_ns, view, 1, targets, &SlotAssignments::default());
+    (!vanished.is_empty(), node.held().values().next().map(|held| held.is_leaving))
 }
 
 #[test]
-fn the_old_owner_goes_on_until_it_is_told() {
-    let (key, slot) = (moving(), ReplicaSlot(0));
-    let (mut a, mut b) = (ScrapeHandover::default(), ScrapeHandover::default());
-    assert_eq!(a.update(0, &view("a", &["a"]), 1, &target(key)), [HandoverAction::Start { key, slot }]);
-    assert_eq!(b.update(0, &view("b", &["a"]), 1, &target(key)), []);
-    assert_eq!(a.scrape_stored(key, slot, 1_000), []);
-    assert_eq!(b.update(S, &view("b", &["a", "b"]), 1, &target(key)), [HandoverAction::Start { key, slot }]);
-    let request = [HandoverAction::Ask { to: "b".into(), key, slot }];
-    assert_eq!(a.update(S, &view("a", &["a", "b"]), 1, &target(key)), request);
-    assert!(a.is_waiting());
-    b.asked(key, slot, "a");
-    let tell = b.scrape_stored(key, slot, 31_000);
-    assert_eq!(
-        tell,
-        [HandoverAction::NotifyOwner { to: "a".into(), key, slot, since_ms: 31_000 }],
-        "once, though it was asked"
-    );
-    assert_eq!(a.covered_by_peer(key, slot, 31_000), [], "the scrape at 16,000 is still to be done");
-    assert_eq!(a.scrape_stored(key, slot, 16_000), [HandoverAction::Stop { key, slot, mark_stale: false }]);
-    assert_eq!(b.scrape_stored(key, slot, 46_000), [], "told once");
-}
-
-#[test]
-fn a_lost_message_is_repeated_for_as_long_as_it_takes() {
-    let (key, slot) = (moving(), ReplicaSlot(0));
-    let (mut a, mut b) = (ScrapeHandover::default(), ScrapeHandover::default());
-    a.update(0, &view("a", &["a"]), 1, &target(key));
-    a.update(S, &view("a", &["a", "b"]), 1, &target(key));
-    assert_eq!(a.wait(3 * S), []);
-    let request = [HandoverAction::Ask { to: "b".into(), key, slot }];
-    for minute in 1..100 {
-        assert_eq!(a.wait(minute * 60 * S), request);
-    }
-    // The node has restarted and knows no previous owner.
-    b.update(0, &view("b", &["a", "b"]), 1, &target(key));
-    assert_eq!(b.scrape_stored(key, slot, 1_000), []);
-    b.asked(key, slot, "a");
-    assert_eq!(
-        b.scrape_stored(key, slot, 16_000),
-        [HandoverAction::NotifyOwner { to: "a".into(), key, slot, since_ms: 16_000 }]
-    );
-    assert_eq!(a.covered_by_peer(key, slot, 16_000), [HandoverAction::Stop { key, slot, mark_stale: false }]);
-}
-
-#[test]
-fn an_owner_without_a_digest_is_not_waited_for_for_ever() {
-    let (key, slot) = (moving(), ReplicaSlot(0));
-    let mut a = ScrapeHandover::default();
-    let older = |ready: &[&str]| {
-        let mut v = view("a", ready);
-        for m in v.members.values_mut().filter(|m| m.name != "a") {
-            Arc::make_mut(m).record.targets = None;
-        }
-        v
-    };
-    a.update(0, &older(&["a"]), 1, &target(key));
-    assert_eq!(a.update(S, &older(&["a", "b"]), 1, &target(key)), []);
-    assert_eq!(a.update(30 * S, &older(&["a"]), 1, &target(key)), [], "it came back");
-    assert_eq!(a.covered_by_peer(key, slot, 1), [], "what is its own is not given up on hearsay");
-    assert_eq!(a.update(31 * S, &older(&["a"]), 1, &target(key)), [], "and the hearsay is forgotten");
-    assert_eq!(a.update(40 * S, &older(&["a", "b"]), 1, &target(key)), []);
-    assert_eq!(a.wait(79 * S), []);
-    assert_eq!(a.wait(80 * S), [HandoverAction::Stop { key, slot, mark_stale: false }]);
-}
-
-#[test]
-fn only_a_vanished_target_is_marked_stale() {
-    let mut a = ScrapeHandover::default();
-    a.update(0, &view("a", &["a"]), 2, &target(5));
-    let stop = [HandoverAction::Stop { key: 5, slot: ReplicaSlot(0), mark_stale: true }];
-    assert_eq!(a.update(S, &view("a", &["a"]), 2, &[]), stop);
-    assert_eq!(a.running().count(), 0);
+fn a_former_holder_stays_until_it_is_relieved_or_the_target_returns() {
+    let (own, a) = (target(moving()), &mut ScrapeHandover::default());
+    assert_eq!(update(a, 0, &view("a", &["b"]), &own), (false, None));
+    assert_eq!(update(a, 0, &view("a", &["a"]), &own), (false, Some(false)));
+    assert_eq!(update(a, S, &view("a", &["a", "b"]), &own), (false, Some(true)));
+    assert_eq!(update(a, 2 * S, &view("a", &["a"]), &own), (false, Some(false)));
+    assert_eq!(update(a, 9_000 * S, &view("a", &["a", "b"]), &own), (false, Some(true)));
+    assert_eq!(Vec::from_iter(a.leaving()), [moving()]);
+    a.forget(moving());
+    assert_eq!(update(a, 9_001 * S, &view("a", &["a", "b"]), &own), (false, None));
 }
 
 #[test]
 fn a_target_that_only_others_know_has_moved_to_them() {
-    let (key, slot) = (moving(), ReplicaSlot(0));
-    let (mut a, mut b) = (ScrapeHandover::default(), ScrapeHandover::default());
-    let both = |me: &str, names: &[&str]| knowing(view(me, &["a", "b"]), key, names);
-    assert_eq!(
-        a.update(0, &both("a", &["a"]), 1, &target(key)),
-        [HandoverAction::Start { key, slot }],
-        "b does not know it"
-    );
-    assert_eq!(a.update(S, &both("a", &["b"]), 1, &[]), [HandoverAction::Ask { to: "b".into(), key, slot }]);
-    b.update(S, &both("b", &["b"]), 1, &target(key));
-    b.asked(key, slot, "a");
-    assert_eq!(b.scrape_stored(key, slot, 9_000).len(), 1);
-    let mut gone = ScrapeHandover::default();
-    gone.update(0, &both("a", &["a"]), 1, &target(key));
-    gone.update(S, &both("a", &["b"]), 1, &[]);
-    let stop = |mark_stale| [HandoverAction::Stop { key, slot, mark_stale }];
-    assert_eq!(gone.update(2 * S, &both("a", &[]), 1, &[]), stop(true), "b has dropped it, too");
-    assert_eq!(a.covered_by_peer(key, slot, 9_000), stop(false));
+    let (key, a) = (moving(), &mut ScrapeHandover::default());
+    let known_by = |names: &[&str]| knowing(view("a", &["a", "b"]), key, names);
+    assert_eq!(update(a, 0, &known_by(&["a"]), &target(key)), (false, Some(false)), "b does not know it");
+    assert_eq!(update(a, S, &known_by(&["b"]), &[]), (false, Some(true)));
+    assert_eq!(update(a, 2 * S, &known_by(&[]), &[]), (true, None), "b has dropped it, too");
 }
 
 proptest! {
@@ -173,17 +91,15 @@ proptest! {
                 let own = target(key);
                 let own = if know.contains(&ALL[n]) { &own[..] } else { &[] };
                 let others_know = ready.iter().any(|r| *r != ALL[n] && know.contains(r));
-                for step in h.update(now, &v, 2, own) {
-                    let marked = matches!(step, HandoverAction::Stop { mark_stale: true, .. });
-                    prop_assert!(!marked || (own.is_empty() && !others_know));
-                }
+                let vanished = h.update(now, &v, 2, own, &SlotAssignments::default());
+                prop_assert!(vanished.is_empty() || (own.is_empty() && !others_know));
                 let owners = slot_owners(&v, key, 2);
                 let could = ready.iter().filter(|r| know.contains(r)).count();
                 prop_assert_eq!(owners.len(), could.min(2));
                 for (i, m) in owners.iter().enumerate() {
                     prop_assert!(know.contains(&m.name.as_str()));
                     if m.name == ALL[n] {
-                        prop_assert!(h.running().any(|r| r == (key, ReplicaSlot(i as u8))));
+                        prop_assert_eq!((h.held()[&key].slot, h.held()[&key].is_leaving), (ReplicaSlot(i as u8), false));
                     }
                 }
             }

@@ -23,13 +23,17 @@ impl<S: Clone> ScrapeTurns<S> {
         is_connected: bool,
     ) -> Progress {
         self.open_rounds(now_ms);
-        if self.is_final(due) {
-            return Progress::Done;
+        if self.progress(due) != Progress::None {
+            return self.progress(due);
         }
         if self.is_stuck(now_ms, due, peer.1) {
             return Progress::Stuck;
         }
-        if self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer) {
+        // Of two holders, the one whose clock is ahead scrapes. A former holder waits, or it could never leave.
+        let is_behind =
+            now_ms < due - self.timing.patience_ms() && self.nodes.holders.iter().any(|name| name == peer.1);
+        if is_behind || self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer)
+        {
             return Progress::None;
         }
         // The peer has tried, so there is no need to wait for it.
@@ -54,7 +58,7 @@ impl<S: Clone> ScrapeTurns<S> {
         let early_ms = if self.nodes.voters.len() == 2 { EARLY_OF_TWO_MS } else { EARLY_MS };
         let is_early = due > now_ms + self.timing.interval_ms.max(early_ms);
         match self.rounds.get(&due).map(|round| &round.stage) {
-            _ if self.is_final(due) => OfferReply::Superseded,
+            _ if self.progress(due) != Progress::None => OfferReply::Superseded,
             Some(Stage::Offering { .. }) if self.claim(now_ms, due, true).is_some() => OfferReply::Offering,
             Some(Stage::Offering { .. } | Stage::Decided { .. }) => OfferReply::Declined,
             _ if self.is_past(due) || is_early || self.rounds.len() > 2 * REMEMBERED => OfferReply::Declined,
@@ -63,6 +67,7 @@ impl<S: Clone> ScrapeTurns<S> {
             _ => {
                 self.rounds.insert(due, Round::of_peer(slot, Some(scrape)));
                 self.last = LastScrape::TakenFrom(from.to_owned());
+                self.has_only_copy = false;
                 OfferReply::Taken
             }
         }
@@ -87,9 +92,9 @@ impl<S: Clone> ScrapeTurns<S> {
         self.storing_since_ms.is_some_and(|since_ms| now_ms - since_ms >= SENDING_MS)
     }
 
-    fn is_final(&self, due: i64) -> bool {
-        let stage = self.rounds.get(&due).map(|round| &round.stage);
-        matches!(stage, Some(Stage::Decided { is_final: true, .. })) || self.past.get(&due) == Some(&true)
+    fn progress(&self, due: i64) -> Progress {
+        let present = self.rounds.get(&due).map(|round| self.outcome(due, round));
+        present.or(self.past.get(&due).copied()).unwrap_or(Progress::None)
     }
 
     /// The turn of this node. It has none while it is overdue, so that no peer waits for a scraper that hangs.
@@ -99,8 +104,6 @@ impl<S: Clone> ScrapeTurns<S> {
         let elapsed_ms = now_ms - self.time_of(due, round);
         let (turn, allowed_ms) = match round.stage {
             Stage::Decided { .. } => return None,
-            // The clock of this node is behind that of the peer.
-            _ if now_ms < due - patience_ms => return None,
             Stage::Waiting if is_connected && self.rounds.values().any(Round::is_fetching) => {
                 (self.turn(due, round), self.timing.timeout_ms)
             }

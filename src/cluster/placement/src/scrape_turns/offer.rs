@@ -7,15 +7,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use koios_model::ReplicaSlot;
-use serde::{Deserialize, Serialize};
 
 use super::TargetNodes;
 
 /// What has become of a scrape that was offered to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OfferReply {
-    /// The node stores it.
+    /// The node has it in its WAL.
     Taken,
     /// The interval has another scrape already.
     Superseded,
@@ -27,7 +25,7 @@ pub enum OfferReply {
     OldVersion,
     /// The node has not taken it, and may have another one.
     Declined,
-    /// The node may have taken it or not.
+    /// The node may have taken it or not, and is not known to have stored it.
     NoAnswer,
 }
 
@@ -38,7 +36,7 @@ pub struct OfferReceiver {
     pub node: String,
     /// The slot in which it would store the scrape.
     pub slot: ReplicaSlot,
-    /// How long it has for a small page, milliseconds.
+    /// How long it has for a small scrape, milliseconds.
     pub patience_ms: i64,
 }
 
@@ -68,7 +66,7 @@ pub(super) struct Offer {
     /// The nodes that have not answered.
     silent: Vec<String>,
     pub is_taken: bool,
-    pub is_with_owner: bool,
+    pub reply_of_owner: Option<OfferReply>,
 }
 
 impl Offer {
@@ -87,7 +85,7 @@ impl Offer {
             may_be_taken: false,
             silent: Vec::new(),
             is_taken: false,
-            is_with_owner: false,
+            reply_of_owner: None,
         }
     }
 
@@ -121,12 +119,14 @@ impl Offer {
     pub fn replied(&mut self, reply: OfferReply) -> OfferCourse {
         let Some(node) = self.remaining.pop_front() else { return OfferCourse::Next };
         let is_owner = self.nodes.holders.first() == Some(&node);
+        if is_owner {
+            self.reply_of_owner = Some(reply);
+        }
         match reply {
             OfferReply::Taken => {
                 self.slot = Some(self.slot());
                 self.copies += 1;
                 self.is_taken = true;
-                self.is_with_owner |= is_owner;
             }
             // Of two nodes that offer each other a scrape, the one with the greater name withdraws.
             OfferReply::Offering if self.nodes.me < node => {

@@ -13,8 +13,10 @@ pub enum ScrapePriority {
     Working,
     /// It has made the last scrape, and has not handed the target over.
     Leading,
-    /// It has this position among the holders.
+    /// It has the scrape before, and this position among the holders.
     Holder(u8),
+    /// It lacks that scrape, and so does not know which series end. With its position.
+    Newcomer(u8),
     /// It has tried to connect for some time.
     Connecting,
     /// Its scrape is stored only if no other holder makes one. With its position.
@@ -31,7 +33,9 @@ pub enum Progress {
     Stuck,
     /// It does.
     Pending,
-    /// The interval has its scrape.
+    /// The interval has its scrape, and this node does not know that anyone has compared it with the one before.
+    DoneAnew,
+    /// The interval has its scrape, with its staleness markers.
     Done,
 }
 
@@ -64,11 +68,13 @@ pub(super) struct Round<S> {
     pub scrape: Option<S>,
     /// The nodes that will probably not take a scrape of this one.
     pub unreached: Vec<String>,
+    /// Whether the scrape is known to be on a node that has the one before.
+    pub is_continued: bool,
 }
 
 impl<S> Round<S> {
     pub fn waiting() -> Self {
-        Self { stage: Stage::Waiting, at_ms: None, scrape: None, unreached: Vec::new() }
+        Self { stage: Stage::Waiting, at_ms: None, scrape: None, unreached: Vec::new(), is_continued: false }
     }
 
     /// The round of an interval whose scrape another node has made. Without the `scrape`, it has its copies elsewhere.

@@ -2,7 +2,7 @@
 
 use koios_model::ReplicaSlot;
 
-use super::offer::{Offer, OfferReceiver};
+use super::offer::{Offer, OfferReceiver, OfferReply};
 use super::round::{Round, ScrapePriority, Stage};
 use super::{BACKLOG_MS, LastScrape, REMEMBERED, ScrapeTurns};
 
@@ -19,6 +19,8 @@ pub enum TurnAction<S> {
     Store(ReplicaSlot, S),
     /// Nothing, because other nodes store the scrape.
     Skip,
+    /// The same, but they may lack the last scrape of this node. So end all its series: where they go on, a value beats the marker.
+    SkipAndEnd,
 }
 
 struct PossibleStep {
@@ -32,10 +34,10 @@ impl<S: Clone> ScrapeTurns<S> {
     pub fn poll(&mut self, now_ms: i64, is_away: &dyn Fn(&str) -> bool) -> Option<(i64, TurnAction<S>)> {
         self.open_rounds(now_ms);
         loop {
-            if let Some(action) = self.end_round(now_ms) {
-                return Some(action);
-            }
-            let due = self.next_steps().find(|step| step.at_ms <= now_ms)?.due;
+            // A request that is due goes before the next store. Otherwise scrapes that have waited for their copies would cost one.
+            let Some(PossibleStep { due, .. }) = self.next_steps().find(|step| step.at_ms <= now_ms) else {
+                return self.end_round(now_ms);
+            };
             let mut round = self.rounds.remove(&due)?;
             // What the target exposes now belongs to a later time.
             let is_late = now_ms >= due + self.timing.delay_ms + self.timing.interval_ms;
@@ -125,7 +127,12 @@ impl<S: Clone> ScrapeTurns<S> {
                     let to = OfferReceiver { node: node.clone(), slot, patience_ms };
                     return Some(TurnAction::Offer(to, scrape.clone()));
                 }
-                self.last = if offer.is_with_owner { LastScrape::None } else { LastScrape::Own };
+                self.last = match offer.reply_of_owner {
+                    Some(OfferReply::Taken) => LastScrape::None,
+                    Some(OfferReply::OldVersion) => LastScrape::BesideOwner,
+                    _ => LastScrape::Own,
+                };
+                self.has_only_copy = !offer.is_taken;
                 (Stage::Decided { slot, is_final: offer.is_taken || slot == ReplicaSlot(0) }, None)
             }
             (_, Some(_)) => {
@@ -148,12 +155,12 @@ impl<S: Clone> ScrapeTurns<S> {
             return Vec::new();
         }
         let mut nodes = Vec::from_iter(self.nodes.other_holders().cloned());
-        if let ScrapePriority::Holder(_) = turn {
+        if let ScrapePriority::Holder(_) | ScrapePriority::Newcomer(_) = turn {
             // It was a holder before this one joined, or has the scrape of an owner that this one does not reach.
             nodes.extend(self.nodes.substitutes.first().cloned());
         }
-        if self.past.is_empty() || self.last == LastScrape::Elsewhere {
-            // Several nodes have joined, and only the one that has made the last scrape knows which series end.
+        if let ScrapePriority::Newcomer(_) = turn {
+            // Several nodes have joined, and only those that have the last scrape know which series end.
             nodes.extend(Vec::from_iter(
                 self.nodes.former_holders.iter().filter(|node| !nodes.contains(node)).cloned(),
             ));
@@ -173,7 +180,7 @@ impl<S: Clone> ScrapeTurns<S> {
             let is_storing = self.is_storing();
             let oldest = self.rounds.first_entry()?;
             let is_full = decided > self.timing.backlog_max();
-            let Stage::Decided { slot, is_final } = oldest.get().stage else {
+            let Stage::Decided { slot, .. } = oldest.get().stage else {
                 if is_full && oldest.get().needs_target() {
                     oldest.remove();
                     continue;
@@ -184,13 +191,18 @@ impl<S: Clone> ScrapeTurns<S> {
                 return None;
             }
             let (due, round) = oldest.remove_entry();
-            self.past.insert(due, is_final);
+            self.past.insert(due, self.outcome(due, &round));
             if self.past.len() > REMEMBERED {
                 self.past.pop_first();
             }
             if !is_storing {
-                self.storing_since_ms = round.scrape.is_some().then_some(now_ms);
-                return Some((due, round.scrape.map_or(TurnAction::Skip, |s| TurnAction::Store(slot, s))));
+                let Some(scrape) = round.scrape else {
+                    let is_cut_off = !round.is_continued && self.has_scrape(due - self.timing.interval_ms);
+                    let must_end = std::mem::take(&mut self.has_only_copy) || is_cut_off;
+                    return Some((due, if must_end { TurnAction::SkipAndEnd } else { TurnAction::Skip }));
+                };
+                (self.storing_since_ms, self.stored_due) = (Some(now_ms), due);
+                return Some((due, TurnAction::Store(slot, scrape)));
             }
         }
     }

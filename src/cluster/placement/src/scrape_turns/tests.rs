@@ -176,7 +176,7 @@ impl World {
                     self.stored.entry(due).or_default().push((node, slot.0, scrape));
                     self.after(self.draw(300), node, due, Event::Stored);
                 }
-                TurnAction::Skip => {}
+                TurnAction::Skip | TurnAction::SkipAndEnd => {}
             }
         }
         if let Some(at) = self.nodes[node].next_poll_ms() {
@@ -223,6 +223,8 @@ proptest! {
         }
         prop_assert_eq!([world.requests[&10_000][0], world.requests[&90_000][0]], [before[0], after[0]]);
         prop_assert_eq!(world.holders(90_000), [after[0], after[1]].into());
+        prop_assert!(!world.nodes[after[0]].is_relieved() && !world.nodes[after[1]].is_relieved());
+        prop_assert!(before[2] == after[2] || world.nodes[after[2]].is_relieved());
     }
 
     #[test]
@@ -315,11 +317,18 @@ fn a_scrape_that_takes_its_timeout_delays_the_next_and_a_pause_leaves_some_out()
     let mut turns = ScrapeTurns::new(TIMING);
     turns.schedule(TargetNodes::default(), TIMING, 10_000);
     assert_eq!((turns.poll(5_000, &|_| false), turns.next_poll_ms()), (None, Some(10_040)));
-    for (start, due, end) in [(10_040, 10_000, 20_050), (20_050, 20_000, 49_000), (49_000, 40_000, 49_001)] {
-        assert_eq!(turns.poll(start, &|_| false), Some((due, TurnAction::Fetch)));
+    assert_eq!(turns.poll(10_040, &|_| false), Some((10_000, TurnAction::Fetch)));
+    for (due, end, next) in
+        [(10_000, 20_050, Some(20_000)), (20_000, 49_000, Some(40_000)), (40_000, 49_001, None)]
+    {
         assert_eq!(turns.poll(end, &|_| false), None);
         turns.fetched(end, due, (), true);
-        assert_eq!(turns.poll(end, &|_| false), Some((due, TurnAction::Store(ReplicaSlot(0), ()))));
+        let actions = Vec::from_iter(std::iter::from_fn(|| turns.poll(end, &|_| false)));
+        let fetch = next.map(|next| (next, TurnAction::Fetch));
+        assert_eq!(
+            actions,
+            Vec::from_iter(fetch.into_iter().chain([(due, TurnAction::Store(ReplicaSlot(0), ()))]))
+        );
         turns.stored();
     }
 }
@@ -392,10 +401,46 @@ fn a_new_holder_asks_the_former_ones_until_it_has_taken_a_scrape() {
         10_000,
     );
     for due in [10_000, 20_000] {
-        let inquiry = TurnAction::Inquire(vec!["far".to_owned()], ScrapePriority::Holder(0));
+        let inquiry = TurnAction::Inquire(vec!["far".to_owned()], ScrapePriority::Newcomer(0));
         assert_eq!(turns.poll(due + 600, &|_| false), Some((due, inquiry)));
         turns.inquired(due + 600, due, Progress::Done);
         assert_eq!(turns.poll(due + 600, &|_| false), Some((due, TurnAction::Skip)));
+    }
+}
+
+#[test]
+fn a_former_holder_with_the_last_scrape_goes_before_an_owner_without_it() {
+    let nodes = TargetNodes { me: "far".into(), holders: vec!["a".into(), "b".into()], ..Default::default() };
+    let mut turns = ScrapeTurns::new(TIMING);
+    turns.schedule(nodes, TIMING, 10_000);
+    assert_eq!(turns.answer_offer(10_050, 10_000, "old", ReplicaSlot(0), ()), OfferReply::Taken);
+    assert_eq!(turns.poll(10_050, &|_| false), Some((10_000, TurnAction::Store(ReplicaSlot(0), ()))));
+    turns.stored();
+    let owners = [ScrapePriority::Newcomer(0), ScrapePriority::Holder(0)];
+    let answers = owners.map(|turn| turns.answer_inquiry(20_040, 20_000, (turn, "a"), false));
+    assert_eq!((answers, turns.is_relieved()), ([Progress::Pending, Progress::None], false));
+}
+
+#[test]
+fn a_node_ends_its_series_if_the_next_scrape_is_only_on_nodes_that_lack_its_last() {
+    let nodes = TargetNodes { me: "far".into(), holders: vec!["a".into(), "b".into()], ..Default::default() };
+    for (has_last, action) in [(true, TurnAction::Skip), (false, TurnAction::SkipAndEnd)] {
+        let [mut far, mut holder] = [(); 2].map(|()| ScrapeTurns::new(TIMING));
+        far.schedule(nodes.clone(), TIMING, 10_000);
+        for (turns, dues) in
+            [(&mut far, &[10_000][..]), (&mut holder, &[10_000, 20_000][usize::from(!has_last)..])]
+        {
+            for &due in dues {
+                turns.answer_offer(due, due, "old", ReplicaSlot(0), ());
+                assert!(matches!(turns.poll(due, &|_| false), Some((_, TurnAction::Store(..)))));
+                turns.stored();
+            }
+        }
+        let Some((_, TurnAction::Inquire(_, turn))) = far.poll(22_000, &|_| false) else {
+            panic!("no inquiry")
+        };
+        far.inquired(22_000, 20_000, holder.answer_inquiry(22_000, 20_000, (turn, "far"), false));
+        assert_eq!(far.poll(22_000, &|_| false), Some((20_000, action)));
     }
 }
 

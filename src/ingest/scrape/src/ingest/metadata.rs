@@ -24,8 +24,13 @@ pub struct FamilyTable {
 }
 
 impl FamilyTable {
+    /// The families of the last page.
+    pub fn page(&self) -> Arc<PageFamilies> {
+        self.page.clone()
+    }
+
     /// Takes the families of the next page.
-    pub(super) fn update(&mut self, page: Arc<PageFamilies>) {
+    pub fn update(&mut self, page: Arc<PageFamilies>) {
         if !Arc::ptr_eq(&self.page, &page) {
             let ended = self.page.by_name.iter().filter(|(name, _)| !page.by_name.contains_key(*name));
             self.ended.extend(ended.map(|(name, named)| (name.clone(), (named.clone(), 0))));
@@ -120,6 +125,9 @@ mod tests {
             let page = String::from_iter(lines);
             (0..=KEEP_SCRAPES).for_each(|_| table.update(families_of(&page)));
             let found = Vec::from_iter(table.all().map(|(_, family)| (family.kind, &*family.help)));
+            let list =
+                Vec::from_iter(table.page.list().map(|(name, family)| (name.to_owned(), family.clone())));
+            assert!(PageFamilies::from_list(list).list().eq(table.page.list()));
             assert_eq!(found, Vec::from_iter(kinds.iter().rev().map(|kind| (*kind, kind.as_str()))));
         }
     }

@@ -1,9 +1,7 @@
-//! The scrape loop state of one target: turns bodies into samples to append, report series and staleness markers.
+//! The scrape loop state of one target: turns bodies into samples to append and report series.
 //!
-//! Owns the staleness rules (Prometheus documentation, "Staleness"): a series that is missing since the last scrape
-//! gets one staleness marker at the scheduled time, and a failed scrape ends every series. Series with exposed
-//! timestamps are exempt unless the job says otherwise. Pure and synchronous: gets the time as an argument and returns
-//! samples.
+//! Pure and synchronous: gets the time as an argument and returns samples. Staleness markers are not its job, because they
+//! depend on what was stored, which may be the scrapes of another node.
 //!
 //! The cache has two tables. *Rows* are raw exposed series, found by prediction (the previous order) or by lookup.
 //! *Slots* are final label sets; several rows can lead to one slot. Storage references are kept in slots and belong to
@@ -31,13 +29,14 @@ use std::sync::Arc;
 
 use koios_config::{NameScheme, RelabelRule, ScrapeConfig, ScrapeLimits};
 use koios_model::metadata::REPORT_SERIES;
-use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative, stale_nan};
+use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative};
 
 use exemplars::ScrapedExemplars;
 use labels::{FamilyUnit, Labeller};
 pub use metadata::{FamilyTable, SharedFamilies};
 use new_series::NewSeries;
-use page_families::{MetadataHash, PageFamilies};
+use page_families::MetadataHash;
+pub use page_families::PageFamilies;
 pub use scrape_cache::CacheIndex;
 use scrape_cache::ScrapeCache;
 
@@ -80,6 +79,16 @@ impl IngestSettings {
         Arc::new(Self { histograms, timeout_ms, ..(**self).clone() })
     }
 
+    /// Whether a series with a timestamp of its own gets a staleness marker when it ends.
+    pub fn tracks_timestamps(&self) -> bool {
+        self.track_timestamps_staleness
+    }
+
+    /// The number of samples at the end of each scrape that are about the scrape, in the order of `REPORT_SERIES`.
+    pub fn report_count(&self) -> usize {
+        if self.extra_scrape_metrics { REPORT_SERIES.len() } else { BASIC_REPORT_SERIES }
+    }
+
     /// The settings of a job.
     pub fn from_job(job: &ScrapeConfig) -> Arc<Self> {
         Arc::new(Self {
@@ -113,7 +122,7 @@ pub struct ScrapedSample {
     pub series: CacheIndex,
     /// Timestamp, milliseconds.
     pub t: i64,
-    /// Value; may be the staleness marker.
+    /// The value of a float.
     pub v: f64,
     /// A native histogram, in place of `v`.
     pub histogram: Option<NativeHistogram>,
@@ -169,7 +178,7 @@ impl ScrapeLimit {
 
 impl ScrapeFailure {
     /// A scrape that got no body. `too_big`: whether the body exceeded its size limit.
-    pub fn of_fetch(cause: String, too_big: bool) -> Self {
+    pub(crate) fn of_fetch(cause: String, too_big: bool) -> Self {
         Self { limit: too_big.then_some(ScrapeLimit::BodySize), ..cause.into() }
     }
 
@@ -200,8 +209,6 @@ pub struct ScrapeReport {
     pub post_relabel: u64,
     /// Number of series that were not in the cache before.
     pub series_added: u64,
-    /// Number of staleness markers written.
-    pub stale: u64,
     /// Number of samples dropped because their series occurred twice.
     pub duplicates: u64,
     /// Number of classic histograms that could not be converted. They are not in `scraped`.
@@ -249,17 +256,19 @@ impl ScrapeLoopState {
         self.new_series.skipped.as_ref()
     }
 
-    /// Forgets a series of the latest output that the storage has refused.
-    pub fn forget(&mut self, series: CacheIndex) {
-        self.new_series.note_refused(self.cache.labels_of(series).metric_name());
-        self.cache.forget(series);
+    /// Forgets a series of an earlier output that the storage has refused, unless it is gone.
+    pub fn forget(&mut self, series: CacheIndex, labels: &Labels) {
+        self.new_series.note_refused(labels.metric_name());
+        if self.cache.has(series, labels) {
+            self.cache.forget(series);
+        }
     }
 
-    /// Applies new settings. The labels of exposed series are computed again; which series are live is kept.
+    /// Applies new settings. The cache then begins anew, because rows lead to other labels.
     pub fn reconfigure(&mut self, settings: Arc<IngestSettings>) {
         let current = &self.cache.labeller().settings;
         if !Arc::ptr_eq(current, &settings) && *current != settings {
-            self.cache.set_labeller(Labeller { target: self.target().clone(), settings });
+            *self = Self { families: self.families.clone(), ..Self::new(self.target().clone(), settings) };
         }
     }
 
@@ -270,7 +279,7 @@ impl ScrapeLoopState {
     }
 
     /// Processes the result of one scrape at its scheduled time and appends to `out`: samples in the order of the body,
-    /// then staleness markers, then the report series. `seconds` is the duration of the fetch.
+    /// then the report series. `seconds` is the duration of the fetch.
     pub fn ingest(
         &mut self,
         scheduled_ms: i64,
@@ -312,9 +321,7 @@ impl ScrapeLoopState {
             out.truncate(start);
             self.exemplars.clear();
         }
-        let before = out.len();
-        self.cache.end(report.up, |series| out.push(ScrapedSample::float(series, scheduled_ms, stale_nan())));
-        report.stale = (out.len() - before) as u64;
+        self.cache.end(report.up);
         self.write_report(scheduled_ms, seconds, &report, out);
         report
     }
@@ -331,8 +338,7 @@ impl ScrapeLoopState {
             self.settings().limits.samples as f64,
             report.body_size as f64,
         ];
-        let count =
-            if self.settings().extra_scrape_metrics { REPORT_SERIES.len() } else { BASIC_REPORT_SERIES };
+        let count = self.settings().report_count();
         for name in REPORT_SERIES[..count].iter().skip(self.report_series.len()) {
             let labels = LabelsBuilder::from_labels(self.target()).set(METRIC_NAME, name).build();
             self.report_series.push(self.cache.pinned_slot(labels));
@@ -341,27 +347,14 @@ impl ScrapeLoopState {
         out.extend(samples.map(|(series, v)| ScrapedSample::float(*series, t, v)));
     }
 
-    /// Removes the report series from the end of the output of `ingest` and returns them. The first one is `up`.
-    pub fn split_report(&self, samples: &mut Vec<ScrapedSample>) -> Vec<ScrapedSample> {
-        let up = samples.iter().rposition(|s| Some(&s.series) == self.report_series.first());
-        samples.split_off(up.unwrap_or(samples.len()))
-    }
-
-    /// The staleness markers of every series of a target that is gone, including the report series.
-    pub fn on_target_removed(&mut self, now_ms: i64) -> Vec<ScrapedSample> {
-        let mut ended = Vec::new();
-        self.cache.begin();
-        self.cache.end(false, |series| ended.push(series));
-        ended
-            .iter()
-            .chain(&self.report_series)
-            .map(|s| ScrapedSample::float(*s, now_ms, stale_nan()))
-            .collect()
-    }
-
     /// Labels of a series in the latest output. For a series with a reference they are computed again.
     pub fn labels_of(&self, series: CacheIndex) -> Labels {
         self.cache.labels_of(series)
+    }
+
+    /// Labels of a series in an earlier output, if it still has this reference.
+    pub fn labels_with_reference(&self, series: CacheIndex, reference: u64) -> Option<Labels> {
+        self.cache.has_reference(series, reference).then(|| self.labels_of(series))
     }
 
     /// The storage reference that the caller has set with `set_reference`.
@@ -370,22 +363,11 @@ impl ScrapeLoopState {
         self.cache.reference(series)
     }
 
-    /// Stores a storage reference, or removes one that the storage no longer knows.
-    #[inline]
-    pub fn set_reference(&mut self, series: CacheIndex, reference: Option<u64>) {
-        if reference != self.cache.reference(series) {
+    /// Gives a series of an earlier output its storage reference, or takes it away, unless the series is gone.
+    pub fn set_reference(&mut self, series: CacheIndex, labels: &Labels, reference: Option<u64>) {
+        if self.cache.has(series, labels) {
             self.cache.set_reference(series, reference);
         }
-    }
-
-    /// Removes all storage references, because the samples go to other stored series from now on.
-    pub fn forget_references(&mut self) {
-        self.cache.forget_references();
-    }
-
-    /// The series `scrape_series_added`, after the first scrape.
-    pub fn series_added(&self) -> Option<CacheIndex> {
-        self.report_series.get(BASIC_REPORT_SERIES - 1).copied()
     }
 
     /// New exemplars of the last scrape, each with whether its timestamp was exposed. Otherwise it has that of its sample.
@@ -479,8 +461,7 @@ impl BodyReader<'_> {
             return None;
         }
         let explicit = sample.timestamp_ms.filter(|_| self.state.settings().honor_timestamps);
-        let tracked = explicit.is_none() || self.state.settings().track_timestamps_staleness;
-        let first = self.state.cache.visit(series, tracked);
+        let first = self.state.cache.visit(series);
         if !first && explicit.is_none() {
             self.report.duplicates += 1;
             return None;

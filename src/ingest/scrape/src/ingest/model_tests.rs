@@ -1,8 +1,7 @@
 //! The scrape cache against a model without any cache, over seeded sequences of scrapes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use koios_model::is_stale;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
@@ -58,8 +57,8 @@ impl Random {
     }
 }
 
-/// Labels, timestamp, and the value or `None` for a staleness marker.
-type Stored = (Labels, i64, Option<u64>);
+/// Labels, timestamp and value.
+type Stored = (Labels, i64, u64);
 
 /// The labels of a line, with `LabelsBuilder`.
 fn plain_labels(sample: &ParsedSample<'_>, settings: &IngestSettings) -> Option<Labels> {
@@ -74,30 +73,19 @@ fn plain_labels(sample: &ParsedSample<'_>, settings: &IngestSettings) -> Option<
     koios_config::relabel::process_builder(&mut labels, &settings.metric_relabel).then(|| labels.build())
 }
 
-/// What a scrape stores besides the report series. `live` has the series that get a marker when they end.
-fn plain_scrape(
-    body: ScrapeBody<'_>,
-    t: i64,
-    settings: &IngestSettings,
-    live: &mut BTreeSet<Labels>,
-) -> Vec<Stored> {
-    let (mut stored, mut tracked, mut count) = (Vec::new(), BTreeMap::new(), 0);
+/// What a scrape stores besides the report series.
+fn plain_scrape(body: ScrapeBody<'_>, t: i64, settings: &IngestSettings) -> Vec<Stored> {
+    let (mut stored, mut seen, mut count) = (Vec::new(), BTreeSet::new(), 0);
     let parsed = parse::parse(body.format, body.bytes, settings.histograms, &mut |s: ParsedSample<'_>| {
         let Some(labels) = plain_labels(&s, settings) else { return };
         count += 1;
-        let is_tracked = s.timestamp_ms.is_none() || settings.track_timestamps_staleness;
-        if tracked.insert(labels.clone(), is_tracked).is_none() || s.timestamp_ms.is_some() {
-            stored.push((labels, s.timestamp_ms.unwrap_or(t), Some(s.value as u64)));
+        if seen.insert(labels.clone()) || s.timestamp_ms.is_some() {
+            stored.push((labels, s.timestamp_ms.unwrap_or(t), s.value as u64));
         }
     });
     if parsed.is_err() || (1..count).contains(&settings.limits.samples) {
         stored.clear();
-        tracked.clear();
     }
-    stored.extend(
-        live.iter().filter(|labels| !tracked.contains_key(*labels)).map(|labels| (labels.clone(), t, None)),
-    );
-    *live = tracked.into_iter().filter_map(|(labels, is_tracked)| is_tracked.then_some(labels)).collect();
     stored
 }
 
@@ -115,12 +103,9 @@ fn store(
             assert_eq!(known[reference as usize], labels, "a reference leads to another series");
         }
         known.push(labels.clone());
-        state.set_reference(sample.series, (random.below(10) > 0).then_some(known.len() as u64 - 1));
-        stored.push((labels, sample.t, (!is_stale(sample.v)).then_some(sample.v as u64)));
+        state.set_reference(sample.series, &labels, (random.below(10) > 0).then_some(known.len() as u64 - 1));
+        stored.push((labels, sample.t, sample.v as u64));
     }
-    // The order of staleness markers has no meaning.
-    let markers = stored.iter().position(|(.., v)| v.is_none()).unwrap_or(stored.len());
-    stored[markers..].sort();
     stored
 }
 
@@ -131,7 +116,7 @@ fn the_cache_changes_no_sample() {
         let mut random = Random(seed << 32);
         let mut settings = &jobs[random.below(jobs.len())];
         let mut state = ScrapeLoopState::new(Labels::from_pairs([("job", "j")]), settings.clone());
-        let (mut page, mut live, mut known) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut page, mut known) = (Vec::new(), Vec::new());
         let head = random.pick(&["", "# TYPE a histogram\n"]);
         for t in 0..80 {
             if random.below(10) == 0 {
@@ -146,21 +131,14 @@ fn the_cache_changes_no_sample() {
             let format = [ExpositionFormat::Text, ExpositionFormat::OpenMetrics][random.below(2)];
             let (body, mut out) = (ScrapeBody { bytes: text.as_bytes(), format }, Vec::new());
             state.ingest(t, Ok(body), 0.0, &mut out);
-            let report = state.split_report(&mut out);
+            let report = out.split_off(out.len() - settings.report_count());
             let stored = store(&mut state, &out, &mut known, &mut random);
-            assert_eq!(
-                stored,
-                plain_scrape(body, t, settings, &mut live),
-                "seed {seed}, scrape {t}:\n{text}"
-            );
+            assert_eq!(stored, plain_scrape(body, t, settings), "seed {seed}, scrape {t}:\n{text}");
             let report = store(&mut state, &report, &mut known, &mut random);
             assert!(
                 report.iter().zip(REPORT_SERIES).all(|((labels, ..), name)| labels.metric_name() == name)
             );
         }
-        let markers = state.on_target_removed(80);
-        let ended = store(&mut state, &markers[..live.len()], &mut known, &mut random);
-        assert!(ended.iter().map(|(labels, ..)| labels).eq(&live), "seed {seed}");
     }
 }
 
@@ -177,7 +155,9 @@ fn stored_series_keep_no_labels_and_ended_ones_keep_nothing() {
             0.0,
             &mut out,
         );
-        out.iter().for_each(|sample| state.set_reference(sample.series, Some(0)));
+        for sample in out {
+            state.set_reference(sample.series, &state.labels_of(sample.series), Some(0));
+        }
         let ended = if t == 0 { 0 } else { 10 };
         assert_eq!(state.cache.slot_counts(), (50 + ended + BASIC_REPORT_SERIES, BASIC_REPORT_SERIES));
     }

@@ -70,30 +70,62 @@ impl NamedFamilies {
     }
 }
 
-/// By default, those of a page without metadata.
+/// The metric families of a page. By default, those of a page without metadata.
 #[derive(Debug, Default)]
-pub(super) struct PageFamilies {
+pub struct PageFamilies {
     hash: u64,
-    pub by_name: HashMap<String, NamedFamilies>,
+    pub(super) by_name: HashMap<String, NamedFamilies>,
     /// Sums over `by_name`.
-    pub count: usize,
-    pub digest: u64,
+    pub(super) count: usize,
+    pub(super) digest: u64,
 }
 
 impl PageFamilies {
     /// Those of a body with this hash.
-    pub fn of(hash: &MetadataHash, body: ScrapeBody<'_>, options: ParseOptions) -> Arc<Self> {
-        if let Some(known) = IN_USE.lock().get(&hash.sum).and_then(Weak::upgrade) {
+    pub(super) fn of(hash: &MetadataHash, body: ScrapeBody<'_>, options: ParseOptions) -> Arc<Self> {
+        Self::shared(hash.sum, || {
+            let mut reader = FamilyReader::default();
+            // The scrape reports this error. The lines before it count.
+            parse::parse(body.format, body.bytes, options, &mut reader).ok();
+            reader.by_name
+        })
+    }
+
+    /// The reverse of `list`.
+    pub fn from_list(mut list: Vec<(String, MetricMetadata)>) -> Arc<Self> {
+        list.truncate(FAMILIES_MAX);
+        list.sort_by(|a, b| a.0.cmp(&b.0));
+        Self::shared(HASHER.hash_one(&list), || {
+            let named = list.chunk_by(|a, b| a.0 == b.0).map(|same| {
+                let first = (same.len() > 1).then(|| same[0].1.clone().into());
+                (same[0].0.clone(), NamedFamilies { last: same[same.len() - 1].1.clone(), first, samples: 0 })
+            });
+            named.collect()
+        })
+    }
+
+    fn shared(hash: u64, read: impl FnOnce() -> HashMap<String, NamedFamilies>) -> Arc<Self> {
+        if let Some(known) = IN_USE.lock().get(&hash).and_then(Weak::upgrade) {
             return known;
         }
-        let mut reader = FamilyReader::default();
-        // The scrape reports this error. The lines before it count.
-        parse::parse(body.format, body.bytes, options, &mut reader).ok();
-        let FamilyReader { by_name, count, .. } = reader;
+        let by_name = read();
+        let count = by_name.values().map(NamedFamilies::count).sum();
         let digest = by_name.iter().map(|(name, named)| named.digest(name)).fold(0, u64::wrapping_add);
-        let new = Arc::new(Self { hash: hash.sum, by_name, count, digest });
-        IN_USE.lock().insert(hash.sum, Arc::downgrade(&new));
+        let new = Arc::new(Self { hash, by_name, count, digest });
+        IN_USE.lock().insert(hash, Arc::downgrade(&new));
         new
+    }
+
+    /// Stands for these families in this process.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// All families. Two with one name are in the order of the page.
+    pub fn list(&self) -> impl Iterator<Item = (&str, &MetricMetadata)> {
+        self.by_name.iter().flat_map(|(name, named)| {
+            named.first.as_deref().into_iter().chain([&named.last]).map(|family| (name.as_str(), family))
+        })
     }
 }
 

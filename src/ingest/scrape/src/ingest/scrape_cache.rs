@@ -1,4 +1,4 @@
-//! The scrape cache: the series that the rows of a target lead to, and which of them have ended.
+//! The scrape cache: the series that the rows of a target lead to.
 //!
 //! The storage has the labels of a series, so the cache keeps them only until it knows the reference. When they are
 //! needed again, they are made from a row of the series. Invariant: `held` has the labels of each slot that lacks a
@@ -36,10 +36,6 @@ struct Slot {
     hash: u32,
     /// Whether the current body contains it.
     seen: bool,
-    /// Whether it gets a staleness marker when it ends.
-    tracked: bool,
-    /// Whether the last scrape succeeded and contained it, and it is tracked.
-    live: bool,
     /// Whether it is never removed; set for report series. Such a slot has no row.
     pinned: bool,
 }
@@ -54,8 +50,6 @@ pub(super) struct ScrapeCache {
     slots_by_labels: HashTable<u32>,
     held: HashMap<u32, Labels>,
     sweep: bool,
-    /// Whether there may be slots that no row leads to.
-    orphans: bool,
 }
 
 /// A hash for `HashTable`, which uses the highest and the lowest bits.
@@ -66,24 +60,12 @@ fn widen(hash: u32) -> u64 {
 impl ScrapeCache {
     pub fn new(labeller: Labeller) -> Self {
         let (rows, slots, hasher, slots_by_labels, held) = Default::default();
-        Self { labeller, rows, slots, hasher, slots_by_labels, held, sweep: false, orphans: false }
+        Self { labeller, rows, slots, hasher, slots_by_labels, held, sweep: false }
     }
 
     #[inline]
     pub fn labeller(&self) -> &Labeller {
         &self.labeller
-    }
-
-    /// Removes all rows, because they lead to other labels now. Slots stay.
-    pub fn set_labeller(&mut self, labeller: Labeller) {
-        let indexes: Vec<u32> = self.slots.iter_mut().map(|(index, _)| index).collect();
-        for index in indexes {
-            self.held.insert(index, self.labels_of(CacheIndex(index)));
-            self.slots[index].row = NONE;
-        }
-        self.rows = Rows::default();
-        self.labeller = labeller;
-        self.orphans = true;
     }
 
     /// Starts a body. Old rows and slots are removed now and not earlier, because the previous output may still have
@@ -148,37 +130,29 @@ impl ScrapeCache {
 
     /// Marks a slot as present in this body. Returns true the first time.
     #[inline]
-    pub fn visit(&mut self, series: CacheIndex, tracked: bool) -> bool {
-        let slot = &mut self.slots[series.0];
-        slot.tracked = tracked;
-        !std::mem::replace(&mut slot.seen, true)
+    pub fn visit(&mut self, series: CacheIndex) -> bool {
+        !std::mem::replace(&mut self.slots[series.0].seen, true)
     }
 
-    /// Ends a body and calls `stale` for each slot whose series has ended. Without `success` all have.
-    pub fn end(&mut self, success: bool, mut stale: impl FnMut(CacheIndex)) {
-        for (index, slot) in self.slots.iter_mut() {
-            let is_present = std::mem::take(&mut slot.seen) && success;
-            if slot.live && !is_present {
-                stale(CacheIndex(index));
-            }
-            slot.live = is_present && slot.tracked;
-        }
+    /// Ends a body.
+    pub fn end(&mut self, success: bool) {
+        self.slots.iter_mut().for_each(|(_, slot)| slot.seen = false);
         self.slots.trim();
         let kept = self.rows.end(success);
         self.sweep = if success {
-            std::mem::take(&mut self.orphans) || kept < self.rows.len()
+            kept < self.rows.len()
         } else {
             // The rows of the last successful body stay, so that a target that recovers needs little work.
             self.rows.len() > kept * GARBAGE_FACTOR + GARBAGE_FLOOR
         };
     }
 
-    /// Has a slot removed before the next body, without a staleness marker. Call it after `end`.
+    /// Has a slot removed before the next body. Call it after `end`.
     pub fn forget(&mut self, series: CacheIndex) {
-        let slot = &mut self.slots[series.0];
+        let slot = &self.slots[series.0];
         if slot.row != NONE {
             self.rows.forget(slot.row);
-            (slot.live, self.sweep) = (false, true);
+            self.sweep = true;
         }
     }
 
@@ -187,9 +161,8 @@ impl ScrapeCache {
         let mut row_of = vec![NONE; self.slots.bound()];
         self.rows.sweep(|row, series| row_of[series.0 as usize] = row);
         self.slots.retain(|index, slot| {
-            // A live slot lacks a row only after `set_labeller`, and its labels are held then.
             slot.row = if slot.pinned { NONE } else { row_of[index as usize] };
-            slot.pinned || slot.live || slot.row != NONE
+            slot.pinned || slot.row != NONE
         });
         self.slots_by_labels.retain(|index| self.slots.get(*index).is_some());
         self.held.retain(|index, _| self.slots.get(*index).is_some());
@@ -226,10 +199,14 @@ impl ScrapeCache {
         self.release_labels(series.0);
     }
 
-    pub fn forget_references(&mut self) {
-        for index in Vec::from_iter(self.slots.iter_mut().map(|(index, _)| index)) {
-            self.set_reference(CacheIndex(index), None);
-        }
+    /// Whether an index stands for this series. That of a removed one is used again.
+    pub fn has(&self, series: CacheIndex, labels: &Labels) -> bool {
+        self.slots.get(series.0).is_some() && self.labels_of(series) == *labels
+    }
+
+    /// The same for the series with this reference.
+    pub fn has_reference(&self, series: CacheIndex, reference: u64) -> bool {
+        self.slots.get(series.0).is_some() && self.reference(series) == Some(reference)
     }
 
     /// Number of slots, and of those whose labels are held.

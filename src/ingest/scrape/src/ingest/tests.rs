@@ -2,7 +2,6 @@
 
 use super::*;
 use koios_model::format::float_f;
-use koios_model::is_stale;
 use koios_model::metadata::MetricMetadata;
 
 fn state(job_lines: &str) -> ScrapeLoopState {
@@ -33,8 +32,7 @@ fn show(s: &ScrapeLoopState, out: &[ScrapedSample], reports: bool) -> Vec<String
             continue;
         }
         let labels = labels.without(&["job", "instance"]).to_string();
-        let v = if is_stale(o.v) { "stale".to_owned() } else { float_f(o.v) };
-        lines.push(format!("{labels} {v} @{}", o.t));
+        lines.push(format!("{labels} {} @{}", float_f(o.v), o.t));
     }
     lines
 }
@@ -60,30 +58,30 @@ fn report_series_carry_target_labels() {
 }
 
 #[test]
-fn vanished_series_end_once() {
+fn a_series_that_returns_is_added_again() {
     let mut s = state("");
     assert_eq!(scrape(&mut s, 1, "a 1\nb 2\n").0, ["a 1 @1", "b 2 @1"]);
-    assert_eq!(scrape(&mut s, 2, "b 3\n").0, ["b 3 @2", "a stale @2"]);
+    assert_eq!(scrape(&mut s, 2, "b 3\n").0, ["b 3 @2"]);
     assert_eq!(scrape(&mut s, 3, "b 4\n").0, ["b 4 @3"]);
     let (samples, report) = scrape(&mut s, 4, "a 5\nb 5\n");
     assert_eq!(samples, ["a 5 @4", "b 5 @4"]);
-    assert_eq!((report.series_added, report.stale), (1, 0));
+    assert_eq!(report.series_added, 1);
 }
 
 #[test]
-fn failed_scrape_rolls_back_and_ends_everything() {
+fn failed_scrape_rolls_back() {
     let mut s = state("");
     scrape(&mut s, 1, "a 1\nb 2\n");
     let (samples, report) = scrape(&mut s, 2, "a 1\nc 7\nnot a metric\n");
-    assert_eq!(samples, ["a stale @2", "b stale @2"]);
+    assert!(samples.is_empty());
     assert_eq!(report.error.as_deref(), Some("line 3, column 5: \"a\" is not a number"));
     assert_eq!((report.up, report.scraped, report.post_relabel, report.series_added), (false, 2, 2, 1));
-    // A second failure writes no more staleness markers. After recovery the series are back, and `c` never existed.
+    // After recovery the series are back, and `c` never existed.
     let failed = ScrapeFailure::of_fetch("connection refused".into(), false);
     let mut out = Vec::new();
     let report = s.ingest(3, Err(failed), 0.0, &mut out);
     assert_eq!(show(&s, &out, true)[0], "up 0 @3");
-    assert_eq!((out.len(), report.scraped, report.stale), (5, 0, 0));
+    assert_eq!((out.len(), report.scraped), (5, 0));
     assert_eq!(scrape(&mut s, 4, "a 1\nb 2\n").0, ["a 1 @4", "b 2 @4"]);
     assert_eq!(scrape(&mut s, 5, "a 1\nb 2\n").1.series_added, 0);
 }
@@ -107,7 +105,7 @@ fn order_does_not_matter() {
         ["d 1 @2", "a 2 @2", "new 9 @2", "b 3 @2", "c 4 @2"]
     );
     let (samples, report) = scrape(&mut s, 3, "c 1\nb 1\na 1\n");
-    assert_eq!(samples, ["c 1 @3", "b 1 @3", "a 1 @3", "d stale @3", "new stale @3"]);
+    assert_eq!(samples, ["c 1 @3", "b 1 @3", "a 1 @3"]);
     assert_eq!(report.series_added, 0);
 }
 
@@ -115,13 +113,8 @@ fn order_does_not_matter() {
 fn explicit_timestamps() {
     let mut s = state("");
     assert_eq!(scrape(&mut s, 10, "a 1 5\nb 1\n").0, ["a 1 @5", "b 1 @10"]);
-    assert_eq!(scrape(&mut s, 20, "").0, ["b stale @20"]);
-    let mut s = state("track_timestamps_staleness: true");
-    scrape(&mut s, 10, "a 1 5\nb 1\n");
-    assert_eq!(scrape(&mut s, 20, "").0, ["a stale @20", "b stale @20"]);
     let mut s = state("honor_timestamps: false");
     assert_eq!(scrape(&mut s, 10, "a 1 5\n").0, ["a 1 @10"]);
-    assert_eq!(scrape(&mut s, 20, "").0, ["a stale @20"]);
     // A series at two timestamps is two samples; without timestamps the second one is a duplicate.
     let mut s = state("");
     assert_eq!(scrape(&mut s, 10, "a 1 5\na 2 6\n").0, ["a 1 @5", "a 2 @6"]);
@@ -184,10 +177,9 @@ fn a_repeated_label_fails_a_scrape_also_in_a_histogram_that_cannot_be_converted(
 
 /// The times of the new exemplars in a page, whose series then have references.
 fn exemplar_times(s: &mut ScrapeLoopState, page: &str, are_stored: bool) -> Vec<i64> {
-    ingest(s, 1, page)
-        .0
-        .iter()
-        .for_each(|sample| s.set_reference(sample.series, Some(sample.series.0.into())));
+    for sample in ingest(s, 1, page).0 {
+        s.set_reference(sample.series, &s.labels_of(sample.series), Some(sample.series.0.into()));
+    }
     let times = s.exemplars().iter().map(|(_, exemplar, _)| exemplar.t / 1000).collect();
     if are_stored {
         s.set_exemplars_stored();
@@ -296,39 +288,32 @@ fn the_cache_does_not_grow_by_refused_samples() {
 }
 
 #[test]
-fn references_survive_and_labels_stay_valid_for_stale_markers() {
+fn references_survive_and_an_index_that_is_used_again_gets_none_of_its_former_series() {
     let mut s = state("");
-    let (out, _) = ingest(&mut s, 1, "a 1\nb 1\n");
-    for (i, o) in out.iter().enumerate() {
+    let (first, _) = ingest(&mut s, 1, "a 1\nb 1\n");
+    let (a, labels) = (first[0].series, s.labels_of(first[0].series));
+    for (i, o) in first.iter().enumerate() {
         assert_eq!(s.reference(o.series), None);
-        s.set_reference(o.series, Some(100 + i as u64));
+        s.set_reference(o.series, &s.labels_of(o.series), Some(100 + i as u64));
     }
+    assert_eq!(s.labels_with_reference(a, 100), Some(labels.clone()));
     let (out, _) = ingest(&mut s, 2, "b 1\n");
     assert_eq!(
         out.iter().map(|o| s.reference(o.series).unwrap()).collect::<Vec<_>>(),
-        [101, 100, 102, 103, 104, 105, 106]
+        [101, 102, 103, 104, 105, 106]
     );
-    s.set_reference(out[1].series, None);
-    assert_eq!((s.reference(out[1].series), s.labels_of(out[1].series).metric_name()), (None, "a"));
+    assert_eq!(ingest(&mut s, 3, "c 1\n").0[0].series, a);
+    s.set_reference(a, &labels, Some(100));
+    assert_eq!((s.reference(a), s.labels_with_reference(a, 100)), (None, None));
 }
 
 #[test]
-fn removal() {
-    let mut s = state("");
-    scrape(&mut s, 1, "a 1\n");
-    let out = s.on_target_removed(9);
-    let shown = show(&s, &out, true);
-    assert_eq!((shown[0].as_str(), shown[1].as_str(), shown.len()), ("a stale @9", "up stale @9", 6));
-}
-
-#[test]
-fn reconfigured_relabelling_ends_what_it_drops() {
+fn new_relabelling_applies_to_known_series() {
     let mut s = state("");
     scrape(&mut s, 1, "a 1\nb 1\n");
     let dropping = state("metric_relabel_configs: [{source_labels: [__name__], regex: a, action: drop}]");
     s.reconfigure(dropping.settings().clone().into());
-    assert_eq!(scrape(&mut s, 2, "a 1\nb 1\n").0, ["b 1 @2", "a stale @2"]);
-    assert_eq!(scrape(&mut s, 3, "a 1\nb 1\n").0, ["b 1 @3"]);
+    assert_eq!(scrape(&mut s, 2, "a 1\nb 1\n").0, ["b 1 @2"]);
     s.reconfigure(state("").settings().clone().into());
     assert_eq!(scrape(&mut s, 4, "a 1\nb 1\n").0, ["a 1 @4", "b 1 @4"]);
 }
@@ -365,10 +350,10 @@ fn of_a_refused_metric_few_new_series_are_offered_again() {
     s.limit_new_series(3000);
     let (out, report) = ingest(&mut s, 1000, &ids);
     assert_eq!((report.up, report.post_relabel, out.len(), s.skipped().unwrap().0), (true, 5000, 3005, 2000));
-    out[10..3000].iter().for_each(|sample| s.forget(sample.series));
-    let (lines, report) = scrape(&mut s, 2000, &format!("{ids}b 2\n"));
-    assert_eq!((lines.len(), lines[1010].as_str(), report.stale, s.cached()), (1011, "b 2 @2000", 0, 1011));
-    assert_eq!(scrape(&mut s, 3000, &ids).0.len(), 4011, "all were taken this time, and `b` ends");
+    out[10..3000].iter().for_each(|sample| s.forget(sample.series, &s.labels_of(sample.series)));
+    let (lines, _) = scrape(&mut s, 2000, &format!("{ids}b 2\n"));
+    assert_eq!((lines.len(), lines[1010].as_str(), s.cached()), (1011, "b 2 @2000", 1011));
+    assert_eq!(scrape(&mut s, 3000, &ids).0.len(), 4010, "all were taken this time");
 }
 
 #[test]
@@ -377,7 +362,7 @@ fn type_and_unit_become_labels_with_the_feature() {
     let mut s = ScrapeLoopState::new(Labels::empty(), IngestSettings::from_job(&job));
     let page = "# TYPE a_bytes counter\n# UNIT a_bytes bytes\na_bytes_total 1\n# TYPE a_bytes_free gauge\na_bytes_free 2\n# EOF\n";
     let (out, _) = ingest(&mut s, 1, page);
-    s.set_reference(out[0].series, Some(1));
+    s.set_reference(out[0].series, &s.labels_of(out[0].series), Some(1));
     let want = [
         "a_bytes_total{__type__=\"counter\", __unit__=\"bytes\"} 1 @2",
         "a_bytes_free{__type__=\"gauge\"} 2 @2",

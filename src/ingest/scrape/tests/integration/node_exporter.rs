@@ -7,8 +7,8 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use koios_model::SystemClock;
 use koios_model::format::parse_go_float;
-use koios_model::{SystemClock, is_stale};
 use koios_scrape::parse::{ExpositionFormat, ParsedSample, labels_of_series, parse};
 use koios_scrape::{Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState};
 
@@ -114,8 +114,7 @@ async fn formats_agree_on_a_real_target() {
         assert!(report.up, "{:?}", report.error);
         let fresh: BTreeMap<String, u64> = read(&body, format);
         assert_eq!(report.scraped as usize, fresh.len());
-        let stored = out.iter().filter(|o| !is_stale(o.v)).count();
-        assert_eq!(stored, fresh.len() + 5);
+        assert_eq!(out.len(), fresh.len() + 5);
         if round > 0 {
             assert!(report.series_added < 50, "{} series added", report.series_added);
         }

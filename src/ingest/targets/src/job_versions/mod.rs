@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use koios_cluster::{Member, NodeProblems, NodeRole, state_file};
 use koios_config::ScrapeConfig;
 use koios_documents::Driver;
-use koios_heads::HeadViews;
 use koios_model::Clock;
 use koios_peer_calls::{Json, PeerCalls, Report};
 use koios_scrape::TargetSet;
@@ -64,8 +63,6 @@ pub struct VersionsSetup {
     pub registers: Arc<Driver<Registers>>,
     /// The other nodes.
     pub peers: PeerNotifier,
-    /// Has the series of the last process.
-    pub heads: Arc<HeadViews>,
     /// Writes their staleness markers.
     pub writer: Arc<WriterSetup>,
     /// Gets what differs, for `/cluster`.
@@ -140,7 +137,7 @@ impl JobVersions {
             &Moment { view: &view, is_away: &is_away, is_clock_usable, now_ms },
         );
         if !ended.is_empty() {
-            peers.net.spawn(stored_ends::write(self.setup.heads.clone(), self.setup.writer.clone(), ended));
+            peers.net.spawn(stored_ends::write(self.setup.writer.clone(), ended));
         }
         let period = versions.contested_period();
         self.contested_ms[0].store(*period.start(), Ordering::Release);

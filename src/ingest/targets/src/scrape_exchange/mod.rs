@@ -1,11 +1,11 @@
-//! Passes scrapes between the holders of a target, so that one node asks the target and several store its response.
+//! Passes scrapes between the holders of a target, so that one node asks the target and several store its samples.
 //!
 //! `koios_placement::scrape_turns` decides. This module has its state for each target (`shared_turns`), makes its calls
-//! (`sending`), answers those of peers (`receiving`) and shares staleness markers (`changes`).
+//! (`sending`, `outbox`) and answers those of peers (`receiving`).
 //! Bound: one entry for each target that this node stores.
 
-mod changes;
-mod messages;
+pub(crate) mod messages;
+mod outbox;
 mod receiving;
 mod sending;
 mod shared_turns;
@@ -13,13 +13,14 @@ mod shared_turns;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
+use koios_ledger::SharedLedger;
 use koios_model::{Clock, RequestMemory};
 use koios_scrape::Target;
 use parking_lot::Mutex;
 
+use crate::scrape_writer::WriterSetup;
 use crate::{PeerNotifier, TargetRegistry};
-pub use changes::Changes;
-pub use shared_turns::{Scrape, SharedTurns};
+pub use shared_turns::SharedTurns;
 
 /// Dependencies of the exchange.
 pub struct ExchangeSetup {
@@ -27,7 +28,11 @@ pub struct ExchangeSetup {
     pub peers: PeerNotifier,
     /// The targets that this node knows.
     pub registry: Arc<TargetRegistry>,
-    /// The pages of peers are charged to it.
+    /// The head.
+    pub writer: Arc<WriterSetup>,
+    /// Learns which scrapes have a second copy.
+    pub ledger: SharedLedger,
+    /// The scrapes of peers are charged to it.
     pub memory: Arc<RequestMemory>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
@@ -51,6 +56,7 @@ pub struct ScrapeExchange {
     targets: Mutex<HashMap<u64, Weak<SharedTurns>>>,
     /// By job: those that have no scraper yet.
     substitutions: Mutex<BTreeMap<String, Vec<Substitution>>>,
+    outbox: Mutex<outbox::Outbox>,
 }
 
 impl ScrapeExchange {
@@ -61,6 +67,7 @@ impl ScrapeExchange {
             setup,
             targets: Mutex::default(),
             substitutions: Mutex::default(),
+            outbox: Mutex::default(),
         })
     }
 

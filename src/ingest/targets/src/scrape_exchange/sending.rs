@@ -1,21 +1,22 @@
-//! Makes the calls about scrapes. They run on the network runtime, where the connections to peers are.
+//! Asks peers about their turn, offers them scrapes, and tells the ledger who has stored what.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use koios_cluster::Member;
+use koios_ledger::open_scrapes::HeldScrape;
 use koios_peer_calls::CallError;
 use koios_placement::scrape_turns::{OfferReceiver, OfferReply, Progress, ScrapePriority};
-use koios_scrape::Target;
+use koios_proto::peer::{self as pb, ScrapeVerdict};
+use koios_scrape::{Target, send_time};
 
-use super::messages::{InquireScrape, Inquiry, OfferHeader, OfferScrape, OfferedContent, frame};
-use super::shared_turns::{Partner, timing};
-use super::{Scrape, ScrapeExchange};
+use super::messages::{InquireScrape, Inquiry, decode_copy, encode_scrape, encode_stored};
+use super::shared_turns::timing;
+use super::{ScrapeExchange, SharedTurns};
 use crate::peer_messages::HexKey;
-
-/// An offer may take one millisecond longer for each so many bytes of its page.
-const PAGE_BYTES_PER_MS: u64 = 5_000;
+use crate::scrape::{OfferResult, Origin, Scrape};
+use crate::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 
 impl ScrapeExchange {
     /// Whether a node is known not to answer.
@@ -31,7 +32,7 @@ impl ScrapeExchange {
     }
 
     /// Asks these nodes whether one of them makes the scrape of `due` before this one. Also returns those to which a scrape would
-    /// not get through.
+    /// not get through. Run it on the network runtime.
     pub async fn inquire(
         self: Arc<Self>,
         target: Arc<Target>,
@@ -54,54 +55,118 @@ impl ScrapeExchange {
         (answers.into_iter().flatten().max().unwrap_or(Progress::None), unreached)
     }
 
-    /// Offers a node this node's own scrape of `due`.
+    /// Offers a node a scrape that `writer` has parsed.
     pub async fn offer(
         self: Arc<Self>,
         target: Arc<Target>,
-        due: i64,
+        writer: ScrapeWriter,
         to: OfferReceiver,
         scrape: Arc<Scrape>,
     ) -> OfferReply {
-        let peers = &self.setup.peers;
-        let OfferReceiver { node, slot, patience_ms } = to;
-        let Some(member) = self.reachable(&node) else { return OfferReply::Declined };
-        let header = OfferHeader {
-            from: peers.gossip.view().me.clone(),
-            job: target.job.clone(),
-            key: HexKey(target.key),
-            due,
-            slot: slot.0,
-            duration_bits: scrape.fetched.seconds.to_bits(),
-            content: OfferedContent::of(&scrape.fetched),
-            is_continued: scrape.is_continued,
+        let (Some(node), Some(own)) = (self.reachable(&to.node), scrape.own()) else {
+            return OfferReply::Declined;
         };
-        let bytes = scrape.fetched.body.as_ref().map_or(0, |page| page.bytes.len() as u64);
-        let timeout = Duration::from_millis(patience_ms.unsigned_abs() + bytes / PAGE_BYTES_PER_MS);
-        let frames = futures::stream::iter(self.frames(scrape.clone()));
-        match peers.peers.stream::<OfferScrape, _>(&member, &header, frames, timeout).await {
-            Ok(response) => {
-                if response.reply == OfferReply::Taken {
-                    scrape.add_partner(Partner { node, is_continued: response.is_continued });
+        for with_numbers in [true, false] {
+            let (sent, peer) = (scrape.clone(), node.clone());
+            let encode = move |writer: &mut _| {
+                encode_scrape(writer, &sent, (&peer.name, peer.generation), with_numbers)
+            };
+            let Ok(Some((offered, named))) =
+                writer.clone().with_state(|_| scrape.samples.len(), encode).await
+            else {
+                break;
+            };
+            let offered = pb::OfferedScrape {
+                job: target.job.clone(),
+                key: target.key,
+                slot: to.slot.0.into(),
+                ..offered
+            };
+            let send_ms = send_time(target.interval_ms, scrape.due, self.setup.clock.now_ms());
+            let reply =
+                self.send_scrape(&node, (offered, scrape.samples.len()), send_ms, to.patience_ms).await;
+            let result = match reply.unwrap_or_else(|_| Ok(pb::ScrapeReply::default())) {
+                Ok(reply) => match reply.verdict() {
+                    ScrapeVerdict::NeedsLabels => continue,
+                    ScrapeVerdict::Superseded => return OfferReply::Superseded,
+                    ScrapeVerdict::Offering => return OfferReply::Offering,
+                    ScrapeVerdict::NoTarget => return OfferReply::NoTarget,
+                    ScrapeVerdict::Declined => break,
+                    ScrapeVerdict::Stored | ScrapeVerdict::Undecided => {
+                        decode_copy(&reply, named).map_or(OfferResult::Silent, OfferResult::Stored)
+                    }
+                },
+                Err(CallError::Unknown(_)) => OfferResult::OldVersion,
+                Err(error) => {
+                    tracing::debug!(err = error.message(), "could not pass a scrape to a peer");
+                    OfferResult::Silent
                 }
-                response.reply
+            };
+            let reply = match result {
+                OfferResult::Stored(_) => OfferReply::Taken,
+                OfferResult::Silent => OfferReply::NoAnswer,
+                OfferResult::OldVersion => OfferReply::OldVersion,
+            };
+            self.setup.registry.metrics.failed_sends.inc_by((reply == OfferReply::NoAnswer).into());
+            own.offers.lock().push((node, result));
+            return reply;
+        }
+        OfferReply::Declined
+    }
+
+    /// Tells the ledger of a scrape that this node has stored, and the nodes that may have it from this one.
+    pub fn conclude(
+        self: &Arc<Self>,
+        target: &Target,
+        shared: &SharedTurns,
+        scrape: &Scrape,
+        outcome: &ScrapeOutcome,
+    ) {
+        let Some((times, stored)) = outcome.held else { return };
+        let (key, due, ledger) = (target.key, scrape.due, &self.setup.ledger);
+        let mut held = HeldScrape {
+            times,
+            interval_ms: target.interval_ms,
+            stored,
+            partner: None,
+            partner_scrapes: false,
+        };
+        let own = match &scrape.origin {
+            Origin::Own(own) => own,
+            Origin::Peer(peer) => {
+                return ledger.open_scrapes().add(
+                    key,
+                    due,
+                    HeldScrape { partner: Some(peer.node.clone()), ..held },
+                );
             }
-            Err(CallError::Unknown(_)) => OfferReply::OldVersion,
-            Err(error) => {
-                self.count_failure(&error);
-                scrape.keep_changes();
-                OfferReply::NoAnswer
+        };
+        held.partner = shared.turns.lock().other_holder().map(str::to_owned);
+        let (offers, mut is_in_other_zone) = (own.offers.lock(), false);
+        for (node, result) in offers.iter() {
+            match result {
+                OfferResult::Stored(copy) => {
+                    let is_in_zone = self.is_in_zone(&node.name);
+                    is_in_other_zone |= !is_in_zone && copy.stored.covers(stored);
+                    ledger.open_scrapes().confirm(key, due, copy.stored, is_in_zone);
+                }
+                OfferResult::OldVersion => held.partner_scrapes |= held.partner.as_ref() == Some(&node.name),
+                OfferResult::Silent => {}
             }
+        }
+        ledger.open_scrapes().add(key, due, held);
+        let confirmed =
+            pb::ConfirmedScrape { key, due, stored: Some(encode_stored(stored)), is_in_other_zone };
+        for (node, _) in offers.iter().filter(|(_, result)| !matches!(result, OfferResult::OldVersion)) {
+            self.send_confirmation(node, confirmed);
         }
     }
 
-    fn frames(&self, scrape: Arc<Scrape>) -> impl Iterator<Item = Vec<u8>> + use<> {
-        let registry = self.setup.registry.clone();
-        let frames = (0..).map_while(move |number| frame(&scrape.fetched, number));
-        frames.inspect(move |frame| registry.metrics.sent_bytes.inc_by(frame.len() as u64))
-    }
-
-    pub(super) fn count_failure(&self, error: &CallError) {
-        self.setup.registry.metrics.failed_sends.inc();
-        tracing::debug!(err = error.message(), "could not pass a scrape to a peer");
+    /// Whether a node may be in the zone of this one.
+    pub(super) fn is_in_zone(&self, node: &str) -> bool {
+        let view = self.setup.peers.gossip.view();
+        view.local_member()
+            .zip(view.members.get(node))
+            .is_none_or(|(me, node)| me.record.zone == node.record.zone)
     }
 }

@@ -22,7 +22,7 @@ const BITS: u64 = 13;
 const HISTOGRAM: u64 = 14;
 
 /// Appends a column of integers.
-pub(super) fn put_integers(out: &mut Vec<u8>, values: impl Iterator<Item = u64>) {
+pub fn put_integers(out: &mut Vec<u8>, values: impl Iterator<Item = u64>) {
     let mut values = values.peekable();
     let (mut last, mut last_step) = (0u64, 0);
     while let Some(value) = values.next() {
@@ -41,7 +41,10 @@ pub(super) fn put_integers(out: &mut Vec<u8>, values: impl Iterator<Item = u64>)
 }
 
 /// Reads a column of `count` integers.
-pub(super) fn read_integers(bytes: &mut &[u8], count: usize) -> Result<Vec<u64>, ProtobufError> {
+///
+/// # Errors
+/// What is wrong with the bytes.
+pub fn read_integers(bytes: &mut &[u8], count: usize) -> Result<Vec<u64>, ProtobufError> {
     let mut values = Vec::with_capacity(count);
     let (mut last, mut last_step) = (0u64, 0);
     while values.len() < count {
@@ -119,7 +122,7 @@ fn read_value(bytes: &mut &[u8], parts: &mut usize) -> Result<PushValue, Protobu
         NEGATIVE => -(rest as f64),
         BITS => f64::from_bits(fixed64(bytes)?),
         HISTOGRAM => {
-            return match histogram::read(take(bytes, rest)?, parts)? {
+            return match histogram::read_copy(take(bytes, rest)?, parts)? {
                 HistogramReadResult::Good(sample) => Ok(sample.v),
                 HistogramReadResult::Bad(..) => Err("a histogram is invalid"),
                 HistogramReadResult::Budget => Err("the histograms have too many buckets"),
@@ -130,7 +133,7 @@ fn read_value(bytes: &mut &[u8], parts: &mut usize) -> Result<PushValue, Protobu
 }
 
 /// Appends samples. `numbered` has for each the number of its series, and its position in `samples`.
-pub(super) fn put_samples(out: &mut Vec<u8>, numbered: &[(u64, u32)], samples: &[PushSample]) {
+pub fn put_samples(out: &mut Vec<u8>, numbered: &[(u64, u32)], samples: &[PushSample]) {
     let chosen = || numbered.iter().map(|(_, at)| &samples[*at as usize]);
     put_uvarint(out, numbered.len() as u64);
     put_integers(out, numbered.iter().map(|(number, _)| *number));
@@ -140,7 +143,10 @@ pub(super) fn put_samples(out: &mut Vec<u8>, numbered: &[(u64, u32)], samples: &
 }
 
 /// Reads samples, and for each the number of its series.
-pub(super) fn read_samples(
+///
+/// # Errors
+/// What is wrong with the bytes.
+pub fn read_samples(
     bytes: &mut &[u8],
     limits: &WriteLimits,
 ) -> Result<(Vec<u64>, Vec<PushSample>), ProtobufError> {

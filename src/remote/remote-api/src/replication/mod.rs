@@ -2,13 +2,13 @@
 //!
 //! A series first travels with its labels, and the reply has its number: its id in the head of the node that stored
 //! it. Later samples travel as `columns` of numbers, times and values. `sending` is the side of the distributor, which
-//! keeps the numbers in `peer_numbers`; `receiving` is the other side, which needs no table.
+//! keeps the numbers in `peer_numbers`; `receiving` is the other side, which needs no table. Scrapes travel in the same `columns`.
 //!
 //! Invariants: no message depends on an earlier one, so messages may be lost, repeated or reordered. A head never gives
 //! an id to a second series, and a message names the process whose numbers it has. So a number that is out of date
 //! stores nothing: the reply lists its samples, which are then sent with labels.
 
-mod columns;
+pub mod columns;
 mod peer_numbers;
 mod receiving;
 mod sending;

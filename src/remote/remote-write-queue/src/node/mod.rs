@@ -85,12 +85,12 @@ impl ArrivalLog {
 
     /// Logs what a shard has accepted. Call it when the samples are readable, and before they are acknowledged. It waits
     /// for the disk if the samples are much older or newer than those before them.
-    pub fn add_samples(&self, shard: u16, entries: &[SampleEntry], result: &AppendResult) {
+    pub fn add_samples(&self, shard: u16, slot: ReplicaSlot, entries: &[SampleEntry], result: &AppendResult) {
         self.has_samples.store(true, Ordering::SeqCst);
         if !self.is_on() {
             return;
         }
-        let Some((batch, times)) = records::encode_samples(shard, entries, result) else { return };
+        let Some((batch, times)) = records::encode_samples(shard, slot, entries, result) else { return };
         let floats = entries.iter().filter(|e| matches!(e.v.split_start().0, HeadValue::Float(_))).count();
         self.samples_in.inc_by(floats as u64);
         self.histograms_in.inc_by((entries.len() - floats) as u64);

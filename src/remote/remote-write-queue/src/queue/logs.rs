@@ -132,10 +132,11 @@ impl Session {
         let references = self.table.references(node, reply.generation);
         let mut visit = |record| match record {
             Record::Sample(reference, mut sample) => {
-                (sample.series, sample.slot) = references.get(reference).unwrap_or_else(|| {
+                let (series, slot) = references.get(reference).unwrap_or_else(|| {
                     unknown.push((samples.len(), reference));
                     (NO_SERIES, sample.slot)
                 });
+                (sample.series, sample.slot) = (series, slot.max(sample.slot));
                 samples.push(sample);
             }
             Record::Exemplar(series, exemplar) => exemplars.push((series, exemplar)),
@@ -149,8 +150,8 @@ impl Session {
         let count = learned.and(count.ok_or(Unusable::Lost)).inspect_err(|_| samples.truncate(before))?;
         let references = self.table.references(node, reply.generation);
         for (at, reference) in unknown {
-            (samples[at].series, samples[at].slot) =
-                references.get(reference).expect("BUG: all references were learned");
+            let (series, slot) = references.get(reference).expect("BUG: all references were learned");
+            (samples[at].series, samples[at].slot) = (series, slot.max(samples[at].slot));
         }
         for (series, exemplar) in exemplars.into_iter().filter(|_| with_exemplars) {
             self.table.add_exemplar(&series, exemplar);

@@ -395,7 +395,12 @@ impl World {
         }
         let reference = SeriesRef(id as u64);
         let result = AppendResult { refs: vec![reference], ..AppendResult::default() };
-        log.add_samples(0, &[SampleEntry { series: SeriesKey::Ref(reference), t, v }], &result);
+        log.add_samples(
+            0,
+            ReplicaSlot(0),
+            &[SampleEntry { series: SeriesKey::Ref(reference), t, v }],
+            &result,
+        );
         true
     }
 

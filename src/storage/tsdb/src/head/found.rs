@@ -7,11 +7,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_chunk::{CopyContent, InternedList, SeriesCopy, Window, key_of, target_of};
+use hashbrown::HashMap;
+use koios_chunk::{Chunk, ChunkError, CopyContent, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::labels::table::LabelTable;
 use koios_model::metadata::REPORT_SERIES;
 use koios_model::prefetch::prefetch;
-use koios_model::{METRIC_NAME, Matcher, SampleColumns, cooperative};
+use koios_model::{METRIC_NAME, Matcher, ReplicaSlot, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cell::NO_CELL;
@@ -20,8 +21,10 @@ use super::digest;
 use super::index::HeadIndex;
 use super::isolation::IsolationReader;
 use super::open_chunk::OpenChunkCopies;
+use super::series::SeriesState;
 use super::view::{HeadState, HeadView, PIECE};
 use crate::error::TsdbError;
+use crate::reserve_times::SeriesSlots;
 
 /// Series of some shards that satisfied the matchers, with or without samples. Each has a position.
 pub struct FoundSeries {
@@ -40,12 +43,17 @@ struct FoundInShard {
     /// That of the index when the series were found.
     epoch: u64,
     positions: Range<usize>,
+    /// Of the series that have several, by reference.
+    slots: HashMap<u64, SeriesSlots>,
 }
 
 struct Found {
     id: u64,
     /// Its position in the index when it was found.
     ordinal: u32,
+    /// A series with samples in several slots is found once for each.
+    slot: ReplicaSlot,
+    has_several_slots: bool,
 }
 
 impl HeadView {
@@ -77,16 +85,26 @@ impl FoundSeries {
         let (mut shards, mut series, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
         let mut scraped = 0;
         for HeadState { view, reader } in states {
-            let (first, mut epoch) = (series.len(), 0);
+            let (first, mut epoch, mut several) = (series.len(), 0, HashMap::new());
             loop {
                 let done = view.for_each_piece(&[matchers], &mut |index, piece| {
                     epoch = index.epoch;
                     let indexed = piece.iter().map(|ordinal| (*ordinal, &index.series[*ordinal as usize]));
                     indexed.clone().for_each(|(_, series)| prefetch(series));
+                    let reserve_times = view.reserve_times.read();
                     for (ordinal, indexed) in indexed.filter(|(_, s)| s.cell != NO_CELL) {
-                        series.push(Found { id: indexed.id, ordinal });
-                        hashes.push(indexed.hash);
-                        scraped += usize::from(indexed.is_scraped);
+                        let mut add = |slot, has_several_slots| {
+                            series.push(Found { id: indexed.id, ordinal, slot, has_several_slots });
+                            hashes.push(indexed.hash);
+                            scraped += usize::from(indexed.is_scraped);
+                        };
+                        match reserve_times.of(indexed.id, indexed.slot, (window.mint, window.maxt)) {
+                            None => add(indexed.slot, false),
+                            Some(slots) => {
+                                slots.all().into_iter().for_each(|slot| add(slot, true));
+                                several.insert(indexed.id, slots);
+                            }
+                        }
                     }
                     Ok(())
                 });
@@ -96,7 +114,7 @@ impl FoundSeries {
                 series.truncate(first);
                 hashes.truncate(first);
             }
-            shards.push(FoundInShard { view, reader, epoch, positions: first..series.len() });
+            shards.push(FoundInShard { view, reader, epoch, positions: first..series.len(), slots: several });
         }
         Self { window, shards, series, hashes, left_out: 0, scraped }
     }
@@ -201,30 +219,37 @@ impl FoundSeries {
                         if !state.has_visible(window, reader.sees) {
                             return;
                         }
-                        let hash = indexed.hash ^ u64::from(indexed.slot.0);
+                        let Found { slot, has_several_slots, .. } = self.series[at];
+                        let hash = indexed.hash ^ u64::from(slot.0);
                         let is_report = reports.binary_search(&indexed.id).is_ok();
                         // The choice among replicas also looks at the samples of these chunks outside the window.
                         let is_replica = self.hashes[at] != indexed.hash;
-                        let regular = if indexed.is_scraped && !is_report && !is_replica {
+                        let regular = if indexed.is_scraped && !is_report && !is_replica && !has_several_slots
+                        {
                             state.regular_times(hash, window, reader.sees)
                         } else {
                             None
                         };
-                        let content = regular.or_else(|| {
-                            if !indexed.is_scraped || state.has_own_times() {
-                                let digest = digest::of_copy(state, hash, window, reader.sees, settings);
-                                return Some(CopyContent { digest, grid: None });
-                            }
+                        let needs_values = !indexed.is_scraped || state.has_own_times();
+                        let content = if regular.is_some() {
+                            regular
+                        } else if needs_values && !has_several_slots {
+                            let digest = digest::of_copy(state, hash, window, reader.sees, settings);
+                            Some(CopyContent { digest, grid: None })
+                        } else {
                             chunks.clear();
-                            state
-                                .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
-                                .ok()?;
+                            let read = shard.read(&self.series[at], state, window, &mut chunks);
+                            if read.is_ok() && chunks.is_empty() {
+                                return;
+                            }
                             let compared = if is_replica { &Window::ALL } else { window };
-                            compared
-                                .times_of_chunks(hash, is_report || is_replica, &chunks, &mut samples)
-                                .ok()
-                        });
-                        visit(at, SeriesCopy { slot: indexed.slot, content: content.unwrap_or_default() });
+                            let with_values = is_report || is_replica || needs_values;
+                            read.and_then(|()| {
+                                compared.times_of_chunks(hash, with_values, &chunks, &mut samples)
+                            })
+                            .ok()
+                        };
+                        visit(at, SeriesCopy { slot, content: content.unwrap_or_default() });
                     },
                 );
             }
@@ -266,24 +291,31 @@ impl FoundSeries {
                 let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
                 let mut failure = None;
                 index.lock_each(
-                    self.ordinals(piece, wanted, &index).map(|(at, ordinal)| (self.hashes[at], ordinal)),
+                    self.ordinals(piece, wanted, &index),
                     mint,
                     |state| {
                         if has_chunks {
                             state.prefetch_open_chunk();
                         }
                     },
-                    |hash, indexed, state| {
-                        let first = out.chunks.len();
-                        if !has_chunks {
+                    |at, indexed, state| {
+                        let (found, first) = (&self.series[at], out.chunks.len());
+                        let read = if found.has_several_slots {
+                            shard.read(found, state, &self.window, &mut out.chunks)
+                        } else if has_chunks {
+                            state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks)
+                        } else {
                             if state.has_visible(&self.window, sees) {
-                                out.push(table, indexed.run, hash, indexed.slot, first);
+                                out.push(table, indexed.run, self.hashes[at], found.slot, first);
                             }
                             return;
-                        }
-                        match state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks) {
+                        };
+                        match read {
                             Ok(()) if out.chunks.len() == first => {}
-                            Ok(()) => out.push(table, indexed.run, hash, indexed.slot, first),
+                            Ok(()) => {
+                                out.chunks.truncate(if has_chunks { usize::MAX } else { first });
+                                out.push(table, indexed.run, self.hashes[at], found.slot, first);
+                            }
                             Err(e) => failure = Some(e),
                         }
                     },
@@ -305,6 +337,21 @@ fn report_series(index: &HeadIndex) -> Vec<u64> {
 }
 
 impl FoundInShard {
+    /// Adds the chunks that a series has in the slot in which it was found.
+    fn read(
+        &self,
+        found: &Found,
+        state: &SeriesState,
+        &Window { mint, maxt, .. }: &Window,
+        out: &mut Vec<Chunk>,
+    ) -> Result<(), ChunkError> {
+        let (sees, rule) = (self.reader.sees, self.view.rule());
+        match self.slots.get(&found.id) {
+            Some(slots) => slots.read(found.slot, state, (mint, maxt), sees, rule, out),
+            None => state.read(mint, maxt, sees, rule, out),
+        }
+    }
+
     /// The positions in runs that are read while the index lock is held once. Other work may run between them.
     fn pieces(&self) -> impl Iterator<Item = Range<usize>> {
         let end = self.positions.end;
@@ -325,12 +372,6 @@ impl Found {
     /// The series' current position in the index.
     #[inline]
     fn index_position(&self, index: &HeadIndex) -> Option<usize> {
-        let is_here = |at: usize| index.series.get(at).is_some_and(|s| s.id == self.id && s.cell != NO_CELL);
-        let at = self.ordinal as usize;
-        if is_here(at) {
-            return Some(at);
-        }
-        let at = index.position_after(self.id).checked_sub(1)?;
-        is_here(at).then_some(at)
+        index.position_of(self.id, self.ordinal as usize)
     }
 }

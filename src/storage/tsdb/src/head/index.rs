@@ -148,6 +148,13 @@ impl HeadIndex {
         self.series.partition_point(|s| s.id <= id)
     }
 
+    /// The position of the series with this reference. It is `likely` the given one.
+    #[inline]
+    pub(crate) fn position_of(&self, id: u64, likely: usize) -> Option<usize> {
+        let is_here = |at: &usize| self.series.get(*at).is_some_and(|s| s.id == id && s.cell != NO_CELL);
+        Some(likely).filter(is_here).or_else(|| self.position_after(id).checked_sub(1).filter(is_here))
+    }
+
     pub(crate) fn cell(&self, cell: CellId) -> Option<&parking_lot::Mutex<super::series::SeriesState>> {
         self.pages.get(cell.page()).map(|page| page.cell(cell.offset()))
     }

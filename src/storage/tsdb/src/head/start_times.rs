@@ -3,11 +3,12 @@
 //! So the series that an earlier process has left without a staleness marker can be found. Bound: one entry for each run of
 //! references with one time, until a truncation passes them all.
 
-use koios_model::{Labels, Matcher, ReplicaSlot};
+use koios_model::Matcher;
 
 use super::HeadView;
 use super::index::HeadIndex;
 use crate::error::TsdbError;
+use crate::types::SeriesRef;
 
 /// The first reference and the time of each run. `i64::MIN` stands for a staleness marker, or no sample.
 #[derive(Default)]
@@ -38,22 +39,24 @@ impl HeadView {
     ///
     /// # Errors
     /// Like `select`.
-    pub fn idle_since_start(
-        &self,
-        matchers: &[Matcher],
-    ) -> Result<Vec<(ReplicaSlot, Labels, Option<i64>)>, TsdbError> {
+    pub fn idle_since_start(&self, matchers: &[Matcher]) -> Result<Vec<(SeriesRef, Option<i64>)>, TsdbError> {
         loop {
             let mut found = Vec::new();
             let mut visit = |index: &HeadIndex, ordinal: u32| {
                 let series = &index.series[ordinal as usize];
                 let newest = index.cell(series.cell).and_then(|cell| cell.lock().last_time());
                 let at_start = self.start_times.lock().get(series.id);
-                found.push((series.slot, index.labels(series), at_start.filter(|t| newest <= Some(*t))));
+                found.push((SeriesRef(series.id), at_start.filter(|t| newest <= Some(*t))));
                 Ok(())
             };
             if self.for_each_matching(matchers, &mut visit)?.is_ok() {
                 return Ok(found);
             }
         }
+    }
+
+    /// Whether the shard was opened with series, and may still have some.
+    pub fn has_start_times(&self) -> bool {
+        self.start_times.lock().0.len() > 1
     }
 }

@@ -27,6 +27,7 @@ use super::totals::HeadTotals;
 use crate::encodings::HeadEncodings;
 use crate::error::TsdbError;
 use crate::options::ShardOptions;
+use crate::reserve_times::{ReserveTimes, SeriesSlots};
 use crate::types::{ExemplarStats, SeriesExemplars, SeriesRef};
 
 /// Series that are read while the index lock is held once.
@@ -50,6 +51,8 @@ pub struct HeadView {
     pub(crate) checkpointing: Mutex<()>,
     pub(crate) changes: Mutex<HeadChanges>,
     pub(crate) start_times: Mutex<StartTimes>,
+    /// The writer takes this lock while it has no other.
+    pub(crate) reserve_times: RwLock<ReserveTimes>,
     pub(super) keys: KnownClasses<4>,
     pub(super) classes: KnownClasses<1>,
     pub(super) targets: KnownClasses<1>,
@@ -114,6 +117,7 @@ impl HeadView {
             checkpointing: Mutex::default(),
             changes: Mutex::default(),
             start_times: Mutex::default(),
+            reserve_times: RwLock::default(),
             keys: KnownClasses::default(),
             classes: KnownClasses::default(),
             targets: KnownClasses::default(),
@@ -163,19 +167,33 @@ impl HeadView {
                 }
                 let table = table.get_or_insert_with(|| index.pairs.clone());
                 let (series_from, mut chunks_end, mut failure) = (out.series.len(), out.chunks.len(), None);
+                let reserve_times = self.reserve_times.read();
                 index.lock_each(
                     piece.iter().map(|o| ((), *o as usize)),
                     mint,
                     |state| state.prefetch_open_chunk(),
                     |(), series, state| {
-                        let first = out.chunks.len();
-                        match state.read_with(mint, maxt, sees, rule, &mut copies, &mut out.chunks) {
-                            Ok(()) if out.chunks.len() == first => {}
-                            Ok(()) => out.push(table, series.run, series.hash, series.slot, first),
-                            Err(e) => failure = Some(e),
+                        let mut read = |slot, of_slot: Option<&SeriesSlots>| {
+                            let first = out.chunks.len();
+                            let read = match of_slot {
+                                None => state.read_with(mint, maxt, sees, rule, &mut copies, &mut out.chunks),
+                                Some(slots) => {
+                                    slots.read(slot, state, (mint, maxt), sees, rule, &mut out.chunks)
+                                }
+                            };
+                            match read {
+                                Ok(()) if out.chunks.len() == first => {}
+                                Ok(()) => out.push(table, series.run, series.hash, slot, first),
+                                Err(e) => failure = Some(e),
+                            }
+                        };
+                        match reserve_times.of(series.id, series.slot, (mint, maxt)) {
+                            None => read(series.slot, None),
+                            Some(slots) => slots.all().into_iter().for_each(|slot| read(slot, Some(&slots))),
                         }
                     },
                 );
+                drop(reserve_times);
                 copies.fill_in(&mut out.chunks);
                 failure.map_or(Ok(()), Err)?;
                 let refused =
@@ -225,8 +243,26 @@ impl HeadView {
     /// Slot and labels of the series with this reference, while the shard has it.
     pub fn series(&self, reference: SeriesRef) -> Option<(ReplicaSlot, Labels)> {
         let index = self.index.read();
-        let series = index.series.get(index.position_after(reference.0).checked_sub(1)?)?;
-        (series.id == reference.0 && series.cell != NO_CELL).then(|| (series.slot, index.labels(series)))
+        let series = &index.series[index.position_of(reference.0, 0)?];
+        Some((series.slot, index.labels(series)))
+    }
+
+    /// Calls `visit` with `Labels::hash64` of each of these series, or with `None` if the shard does not have it. References
+    /// that follow each other take no search.
+    pub fn label_hashes(
+        &self,
+        references: impl Iterator<Item = SeriesRef>,
+        mut visit: impl FnMut(Option<u64>),
+    ) {
+        let (mut references, mut next) = (references.peekable(), 0);
+        while references.peek().is_some() {
+            let index = self.index.read();
+            for reference in references.by_ref().take(PIECE) {
+                let position = index.position_of(reference.0, next);
+                next = position.map_or(next, |at| at + 1);
+                visit(position.map(|at| index.series[at].hash));
+            }
+        }
     }
 
     /// Replica slots that have series, ascending.
@@ -235,6 +271,7 @@ impl HeadView {
         for series in &self.index.read().series {
             is_present[usize::from(series.slot.0)] |= series.cell != NO_CELL;
         }
+        self.reserve_times.read().slots().for_each(|slot| is_present[usize::from(slot.0)] = true);
         (0..=u8::MAX).filter(|slot| is_present[usize::from(*slot)]).map(ReplicaSlot).collect()
     }
 

@@ -3,7 +3,7 @@
 //! A new series must be within the limits of its metric (`metric_limits`), the memory (`room`, `growth`) and the maximum
 //! number of series. `refusals` remembers whose series were not.
 //!
-//! Invariant: `taken` is the number of series in all shards that share the limit, each once, whatever its slots. A replay adds the series
+//! Invariant: `taken` is the number of series in all shards that share the limit. A replay adds the series
 //! that were accepted earlier, even beyond the limit. The report series of scrapes (`up` and others) have
 //! some more room than all others, so that a target whose samples are refused still has `up`.
 
@@ -156,17 +156,6 @@ impl SeriesLimit {
         Ok(())
     }
 
-    /// Only a lack of memory refuses a further slot of a known series, because that is no growth of its source.
-    fn try_add_slot(&self, labels: &Labels) -> Result<(), RejectReason> {
-        let extra = if REPORT_SERIES.contains(&labels.metric_name()) { REPORT_ROOM } else { 0 };
-        if self.room() == 0 && !self.room.overdraw(extra) {
-            self.refusals.add(RejectReason::NoMemory, SourceKind::MetricOfJob, labels, 1);
-            return Err(RejectReason::NoMemory);
-        }
-        self.room.charge(SERIES_BYTES);
-        Ok(())
-    }
-
     fn remove(&self, series: u64) {
         self.taken.fetch_sub(series, Relaxed);
         self.metrics.get().into_iter().for_each(MetricCounts::note_removal);
@@ -188,11 +177,6 @@ impl CountedSeries {
     /// Counts a new series if there is room for it.
     pub(crate) fn try_add(&mut self, labels: &Labels) -> Result<(), RejectReason> {
         self.limit.try_add(labels).inspect(|()| self.count += 1)
-    }
-
-    /// Whether there is room for a series that is counted already, in another slot.
-    pub(crate) fn try_add_slot(&self, labels: &Labels) -> Result<(), RejectReason> {
-        self.limit.try_add_slot(labels)
     }
 
     /// Counts a series that was accepted before a restart.

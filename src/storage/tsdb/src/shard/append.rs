@@ -21,9 +21,11 @@ use crate::head::cell::CellId;
 use crate::head::out_of_order::BatchVisibility;
 use crate::head::series::{ChunkRule, SeriesState};
 use crate::options::BATCH_ENTRIES_MAX;
+use crate::reserve_times::ReserveRecord;
 use crate::types::{AppendBatch, AppendResult, HeadValue, RejectReason, SampleEntry, SeriesKey, SeriesRef};
 use crate::wal::histograms::{self, RawValue};
 use crate::wal::record::encode_series;
+use crate::wal::reserve_times;
 use crate::wal::segment::put_frame;
 use crate::wal::start_timestamps::StartColumn;
 
@@ -91,7 +93,7 @@ impl Shard {
     /// `TsdbError::Unavailable` when the WAL cannot be written now: nothing of the batch was stored. `Poisoned`
     /// after a failed sync. `BatchTooLarge`, `Cutting`.
     pub fn append(&mut self, batch: &AppendBatch) -> Result<AppendResult, TsdbError> {
-        self.append_entries(&batch.entries, batch.is_pushed, None)
+        self.append_entries(batch, 0..batch.entries.len(), None)
             .inspect(|appended| self.mark_scraped(batch, appended))
     }
 
@@ -107,11 +109,11 @@ impl Shard {
     /// Like `append`. Earlier parts stay.
     pub fn append_part(
         &mut self,
-        batch: &OpenBatch,
-        entries: &[SampleEntry],
-        is_pushed: bool,
+        open: &OpenBatch,
+        batch: &AppendBatch,
+        part: Range<usize>,
     ) -> Result<AppendResult, TsdbError> {
-        self.append_entries(entries, is_pushed, Some(batch))
+        self.append_entries(batch, part, Some(open))
     }
 
     /// Makes all parts of a batch readable together.
@@ -143,10 +145,11 @@ impl Shard {
 
     fn append_entries(
         &mut self,
-        entries: &[SampleEntry],
-        is_pushed: bool,
+        batch: &AppendBatch,
+        part: Range<usize>,
         open: Option<&OpenBatch>,
     ) -> Result<AppendResult, TsdbError> {
+        let (entries, is_pushed) = (&batch.entries[part], batch.is_pushed);
         if entries.len() > BATCH_ENTRIES_MAX {
             return Err(TsdbError::BatchTooLarge(entries.len()));
         }
@@ -159,7 +162,9 @@ impl Shard {
             is_backlog: is_pushed && self.opts.backlog_ms > 0,
         };
         self.stage(entries, &bounds, &mut result);
-        result.lsn = match self.write_staged() {
+        let series = result.refs.iter().filter(|series| **series != SeriesRef::NONE).map(|series| series.0);
+        let reserve = batch.reserve.map(|scrape| self.view.reserve_times.read().record_of(scrape, series));
+        result.lsn = match self.write_staged(reserve.as_ref()) {
             Ok(lsn) => lsn,
             Err(e) => {
                 self.undo_staged();
@@ -167,6 +172,9 @@ impl Shard {
             }
         };
         self.register_pending();
+        if let Some(reserve) = reserve {
+            self.view.reserve_times.write().add(reserve);
+        }
         self.samples_to_replay += (entries.len() - result.rejected.len()) as u64;
         let totals = &self.view.counters.totals;
         totals.count_appended(self.staged.samples.len() as u64, self.staged.histograms.len() as u64);
@@ -363,19 +371,15 @@ impl Shard {
     }
 
     fn create(&mut self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Result<CellId, RejectReason> {
-        if self.table.is_in_other_slot(slot, hash) {
-            self.table.counted.try_add_slot(labels)?;
-        } else {
-            self.table.counted.try_add(labels)?;
-        }
-        let cell = self.table.allocate(self.next_id, slot, hash);
+        self.table.counted.try_add(labels)?;
+        let cell = self.table.allocate(self.next_id, hash);
         self.next_id += 1;
         self.staged.pending.push(PendingSeries { cell, slot, labels: labels.clone() });
         Ok(cell)
     }
 
     /// Writes everything that the batch adds with one write.
-    fn write_staged(&mut self) -> Result<crate::types::Lsn, TsdbError> {
+    fn write_staged(&mut self, reserve: Option<&ReserveRecord>) -> Result<crate::types::Lsn, TsdbError> {
         self.frames.clear();
         self.frames.shrink_to(KEEP_FRAMES);
         let arrival = self.encode_arrival();
@@ -384,6 +388,9 @@ impl Shard {
             let hot = &self.table.hot;
             let series = self.staged.pending.iter().map(|p| (hot[p.cell].id, p.slot, &p.labels));
             put_frame(&mut self.frames, |out| encode_series(out, series));
+        }
+        if let Some(reserve) = reserve {
+            put_frame(&mut self.frames, |out| reserve_times::encode(out, reserve));
         }
         self.encode_staged();
         self.frames.extend_from_slice(&self.body);
@@ -405,7 +412,7 @@ impl Shard {
             self.table.hot[cell].undo(before);
         }
         for p in self.staged.pending.drain(..).rev() {
-            self.table.release(p.cell, p.slot);
+            self.table.release(p.cell);
             self.next_id -= 1;
         }
         self.staged.samples.clear();

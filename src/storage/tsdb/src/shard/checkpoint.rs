@@ -27,7 +27,7 @@ use crate::wal::record::{
 use crate::wal::segment::{
     SegmentKind, checkpoint_path, header, list, put_frame, segment_path, snapshot_path,
 };
-use crate::wal::{WalSyncer, exemplars, metadata};
+use crate::wal::{WalSyncer, exemplars, metadata, reserve_times};
 
 /// Bytes of frames that are collected before they are written.
 const WRITE_BYTES: usize = 1 << 18;
@@ -149,6 +149,9 @@ impl CheckpointJob {
         )?;
         let mut frames = frames.into_inner().ready;
         frames.extend_from_slice(&self.newest_samples);
+        for record in self.view.reserve_times.read().records() {
+            put_frame(&mut frames, |out| reserve_times::encode(out, &record));
+        }
         self.put_exemplars_and_metadata(&mut frames);
         report.series = series_written;
         put_frame(&mut frames, |out| encode_end(out, report.series));

@@ -105,7 +105,7 @@ impl<'a> CheckpointRestore<'a> {
         }
         self.seen += 1;
         shard.next_id = shard.next_id.max(id.saturating_add(1));
-        let cell = shard.table.restore(id, slot, hash);
+        let cell = shard.table.restore(id, hash);
         shard.table.register(&mut index, cell, slot, pairs);
         Ok(())
     }

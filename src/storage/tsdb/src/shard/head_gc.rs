@@ -167,6 +167,7 @@ impl Shard {
     fn end_gc(&mut self, sweep: &HeadGc) {
         self.view.changes.lock().truncate(sweep.before.min(sweep.min_time));
         self.view.start_times.lock().truncate(sweep.keep_from.min(sweep.before));
+        self.view.reserve_times.write().truncate(sweep.before, |id| self.table.cell_of(id).is_some());
         self.knows_newest = sweep.keeps;
         let counters = &self.view.counters;
         counters.min_time.store(sweep.min_time, Relaxed);

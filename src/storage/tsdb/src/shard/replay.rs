@@ -378,6 +378,7 @@ impl WalReplay {
                 exemplars::decode(body)?.into_iter().for_each(|(id, e)| self.exemplar(id, e))
             }
             record::ARRIVAL => self.shard.last_arrival = decode_arrival(body)?,
+            record::RESERVE_TIMES => self.reserve_times(body)?,
             record::METADATA => self.metadata(body)?,
             record::TOMBSTONES => {
                 let stone = tombstones::decode(body)?;

@@ -15,7 +15,7 @@ use crate::head::closed_chunk::MappedFile;
 use crate::wal::fields::BadRecord;
 use crate::wal::record;
 use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader};
-use crate::wal::{exemplars, metadata};
+use crate::wal::{exemplars, metadata, reserve_times};
 
 /// Minimum size of a series in a checkpoint, bytes.
 const SERIES_BYTES_MIN: usize = 24;
@@ -104,6 +104,7 @@ impl WalReplay {
             record::OWNER => restoring.series(&mut self.shard, body, self.part)?,
             record::LATE_CHUNKS => self.restore_late(record::decode_chunks(body, file)?.0)?,
             record::OWNED_EXEMPLARS => self.restore_exemplars(exemplars::decode_owned(body)?),
+            record::RESERVE_TIMES => self.reserve_times(body)?,
             record::METADATA => self.metadata(body)?,
             record::NEWEST => {
                 for s in decode_absolute(body)? {
@@ -183,6 +184,14 @@ impl WalReplay {
                 ring.push(id, e, || (series[at].slot, series[at].labels.clone()));
             }
         }
+    }
+
+    pub(super) fn reserve_times(&mut self, body: &[u8]) -> Result<(), BadRecord> {
+        let (mut record, table) = (reserve_times::decode(body)?, &self.shard.table);
+        record.series =
+            record.series.iter().filter_map(|id| Some(table.hot[table.cell_of(*id)?].id)).collect();
+        self.shard.view.reserve_times.write().add(record);
+        Ok(())
     }
 
     pub(super) fn metadata(&mut self, body: &[u8]) -> Result<(), BadRecord> {

@@ -53,7 +53,7 @@ impl WalReplay {
                     shard.next_id
                 };
                 shard.next_id = shard.next_id.max(id.saturating_add(1));
-                let cell = shard.table.restore(id, slot, hash);
+                let cell = shard.table.restore(id, hash);
                 shard.table.register(&mut index, cell, slot, &pairs);
                 cell
             });

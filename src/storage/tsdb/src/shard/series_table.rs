@@ -42,8 +42,6 @@ pub(super) struct SeriesTable {
     pub(super) pages: Vec<Arc<SeriesPage>>,
     /// Counts the series of this table for the limit. `allocate` expects that the new one is counted already.
     pub(super) counted: CountedSeries,
-    /// The slots that have had a series.
-    slots: Vec<ReplicaSlot>,
 }
 
 pub(super) fn series_hash(slot: ReplicaSlot, labels: &Labels) -> u64 {
@@ -168,25 +166,14 @@ impl SeriesTable {
         self.by_labels.find(hash, is).copied()
     }
 
-    /// Whether another slot has the series whose `series_hash` in `slot` is `hash`.
-    pub(super) fn is_in_other_slot(&self, slot: ReplicaSlot, hash: u64) -> bool {
-        let mut others = self.slots.iter().filter(|other| **other != slot);
-        others.any(|other| self.find(hash ^ spread(slot) ^ spread(*other), |_, _| true).is_some())
-    }
-
     /// Takes a free cell for a series that was accepted before a restart.
-    pub(super) fn restore(&mut self, id: u64, slot: ReplicaSlot, hash: u64) -> CellId {
-        if !self.is_in_other_slot(slot, hash) {
-            self.counted.add_known();
-        }
-        self.allocate(id, slot, hash)
+    pub(super) fn restore(&mut self, id: u64, hash: u64) -> CellId {
+        self.counted.add_known();
+        self.allocate(id, hash)
     }
 
     /// Takes a free cell for a new series. The memory for its samples exists after `register`.
-    pub(super) fn allocate(&mut self, id: u64, slot: ReplicaSlot, hash: u64) -> CellId {
-        if !self.slots.contains(&slot) {
-            self.slots.push(slot);
-        }
+    pub(super) fn allocate(&mut self, id: u64, hash: u64) -> CellId {
         let cell = self.free.pop().unwrap_or_else(|| self.hot.add_cell());
         let hot = &mut self.hot[cell];
         (hot.id, hot.hash) = (id, hash);
@@ -197,13 +184,11 @@ impl SeriesTable {
     }
 
     /// Frees a cell: its series was removed or not created after all.
-    pub(super) fn release(&mut self, cell: CellId, slot: ReplicaSlot) {
+    pub(super) fn release(&mut self, cell: CellId) {
         let hot = std::mem::replace(&mut self.hot[cell], FREE);
         if let Ok(entry) = self.by_labels.find_entry(hot.hash, |&c| c == cell) {
             entry.remove();
-            if !self.is_in_other_slot(slot, hot.hash) {
-                self.counted.remove_one();
-            }
+            self.counted.remove_one();
         }
         if hot.is_histogram() {
             self.histograms.remove(&cell);
@@ -249,10 +234,9 @@ impl SeriesTable {
         for &cell in dead {
             if self.series(cell).chunk_count() == 0 {
                 self.series(cell).reset(0);
-                let slot = index.series[self.hot[cell].ordinal as usize].slot;
                 let buried = index.remove_series(self.hot[cell].ordinal);
                 buried.iter().for_each(|&p| pairs.add(p));
-                self.release(cell, slot);
+                self.release(cell);
             }
         }
         self.free_pages(&mut index, dead);
@@ -290,7 +274,7 @@ mod tests {
         let (mut t, mut index) = (SeriesTable::default(), HeadIndex::default());
         let pairs = [index.intern("a", "b")];
         let add = |t: &mut SeriesTable, index: &mut HeadIndex, id: u64| {
-            let cell = t.restore(id, ReplicaSlot(0), id * 7);
+            let cell = t.restore(id, id * 7);
             t.register(index, cell, ReplicaSlot(0), &pairs);
             cell
         };
@@ -298,7 +282,7 @@ mod tests {
             |pages: &[Arc<SeriesPage>]| [0, 1, 2].map(|at: usize| Arc::ptr_eq(&pages[at], &EMPTY_PAGE));
         let cells: Vec<CellId> = (1..=600).map(|id| add(&mut t, &mut index, id)).collect();
         for &cell in &cells[1..] {
-            t.release(cell, ReplicaSlot(0));
+            t.release(cell);
         }
         t.free_pages(&mut index, &cells[1..]);
         assert_eq!([are_empty(&t.pages), are_empty(&index.pages)], [[false, true, true]; 2]);
@@ -312,19 +296,19 @@ mod tests {
     #[test]
     fn references_come_and_go() {
         let mut t = SeriesTable::default();
-        let cells: Vec<CellId> = (1000..2000).map(|id| t.restore(id, ReplicaSlot(0), id * 7)).collect();
+        let cells: Vec<CellId> = (1000..2000).map(|id| t.restore(id, id * 7)).collect();
         assert_eq!(
             (t.cell_of(1000), t.cell_of(1999), t.cell_of(999), t.cell_of(2000)),
             (Some(CellId::at(0)), Some(CellId::at(999)), None, None)
         );
         assert_eq!(t.find(1500 * 7, |_, h| h.id == 1500), Some(CellId::at(500)));
         for &c in &cells[..900] {
-            t.release(c, ReplicaSlot(0));
+            t.release(c);
         }
         t.trim_refs();
         assert!(t.first_page > 5 && t.by_ref.len() < 3);
         assert_eq!((t.cell_of(1899), t.cell_of(1900), t.len()), (None, Some(CellId::at(900)), 100));
-        let again = t.restore(5000, ReplicaSlot(0), 1);
+        let again = t.restore(5000, 1);
         assert!(again.index() < 900, "a freed cell is used again");
         t.set_ref(3, again);
         assert_eq!((t.cell_of(3), t.cell_of(1900)), (Some(again), Some(CellId::at(900))));

@@ -13,6 +13,7 @@ pub(crate) mod flipped_bit;
 pub(crate) mod histograms;
 pub(crate) mod metadata;
 pub(crate) mod record;
+pub(crate) mod reserve_times;
 pub(crate) mod samples;
 pub(crate) mod segment;
 pub(crate) mod start_timestamps;

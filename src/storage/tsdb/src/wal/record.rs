@@ -12,6 +12,7 @@
 //! | 9 | deletion (`tombstones`) | WAL |
 //! | 10 | start timestamps of the samples in the next record (`start_timestamps`) | WAL |
 //! | 11 | wall-clock time at which the next records were written, or earlier | WAL, snapshot |
+//! | 12 | scrapes of a target in a reserve slot (`reserve_times`) | WAL, checkpoint |
 //! | 16 | head: next reference, oldest valid time, newest sample | checkpoint, first |
 //! | 17 | chunks of one series | checkpoint |
 //! | 18 | end: number of series before it | checkpoint, last |
@@ -42,6 +43,7 @@ pub(crate) const LATE: u8 = 8;
 pub(crate) const TOMBSTONES: u8 = 9;
 pub(crate) const START_TIMESTAMPS: u8 = 10;
 pub(crate) const ARRIVAL: u8 = 11;
+pub(crate) const RESERVE_TIMES: u8 = 12;
 pub(crate) const HEAD: u8 = 16;
 pub(crate) const CHUNKS: u8 = 17;
 pub(crate) const END: u8 = 18;

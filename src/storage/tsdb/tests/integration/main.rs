@@ -20,6 +20,7 @@ mod memory;
 mod metadata;
 mod model;
 mod replay;
+mod reserve_slots;
 mod shipping;
 mod snapshots;
 mod start_timestamps;

@@ -293,32 +293,6 @@ fn limits_and_refusals() {
 }
 
 #[test]
-fn a_series_counts_once_for_the_limit_whatever_its_slots() {
-    let dir = tempfile::tempdir().unwrap();
-    let limit = Arc::new(SeriesLimit::new(2));
-    let open = || {
-        let mut opts = options(dir.path());
-        opts.series_limit = limit.clone();
-        Shard::open(opts, ManualClock::at(NOW)).unwrap().0
-    };
-    let in_slot = |slot, t| {
-        let series = move |n| SeriesKey::New(ReplicaSlot(slot), common::labels(n));
-        batch((0..3).map(|n| SampleEntry { series: series(n), t, v: 1.0.into() }))
-    };
-    let mut shard = open();
-    for (slot, t) in [(0, NOW), (2, NOW + 10)] {
-        assert_eq!(shard.append(&in_slot(slot, t)).unwrap().rejected, [(2, RejectReason::SeriesLimit)]);
-    }
-    drop(shard);
-    let mut shard = open();
-    assert_eq!(limit.taken(), 2);
-    for (t, taken) in [(NOW + 1, 2), (NOW + 11, 0)] {
-        shard.truncate(t).unwrap();
-        assert_eq!(limit.taken(), taken);
-    }
-}
-
-#[test]
 fn names_values_and_cardinality() {
     let dir = tempfile::tempdir().unwrap();
     let (mut shard, _) = common::open(dir.path());
