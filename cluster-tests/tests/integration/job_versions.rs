@@ -81,10 +81,14 @@ impl Cluster {
         until(version, TIMEOUT, count).await
     }
 
-    /// The highest number of targets at any moment since then.
-    async fn most_targets(&self, since: f64) -> f64 {
-        let query = format!("max_over_time(count(probe_value)[{:.0}s:100ms])", now() - since);
-        until("a whole answer", TIMEOUT, || async { self.api().number(&query, now() - 1.0).await }).await
+    /// The moments since then at which a target counts twice, each with its versions.
+    async fn doubles(&self, since: f64) -> String {
+        let query = "probe_value and on (instance) count by (instance) (probe_value) > 1";
+        let (start, end) = (format!("{since:.3}"), format!("{:.3}", now() - 1.0));
+        let params = [("query", query), ("start", &start), ("end", &end), ("step", "0.1")];
+        let data =
+            until("a whole answer", TIMEOUT, async || self.api().data("/api/v1/query_range", &params).await);
+        data.await["result"].to_string()
     }
 
     async fn issues(&self) -> Result<String, String> {
@@ -120,7 +124,7 @@ async fn the_series_of_a_new_node_end_while_it_is_away_and_when_its_change_is_ta
     cluster.reload(2, "first").await;
     cluster.until_scraped("first").await;
     until_equal(false, async || Ok(cluster.issues().await?.contains("not in force"))).await;
-    assert_eq!(cluster.most_targets(since).await, TARGETS as f64);
+    assert_eq!(cluster.doubles(since).await, "[]");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,7 +136,7 @@ async fn relabelled_series_of_a_trial_end_also_for_targets_that_its_node_hands_b
         cluster.reload(2, version).await;
         cluster.until_scraped(version).await;
     }
-    assert_eq!(cluster.most_targets(since).await, TARGETS as f64);
+    assert_eq!(cluster.doubles(since).await, "[]");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,7 +155,7 @@ async fn a_single_node_ends_the_series_of_its_last_process_after_a_stop_and_afte
             }
             cluster.nodes[0] = cluster.nodes[0].spec.start();
             cluster.until_scraped(version).await;
-            until_equal(TARGETS as f64, async || Ok(cluster.most_targets(since).await)).await;
+            until_equal("[]".to_owned(), async || Ok(cluster.doubles(since).await)).await;
         }
     };
     tokio::join!(run(false), run(true));

@@ -12,6 +12,7 @@ use koios_targets::scrape::Scrape;
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
 use tokio::sync::watch;
+use tokio::time::Sleep;
 
 use super::{EndSeries, Scraper};
 
@@ -125,20 +126,33 @@ impl Scraper {
         self.advance(due, false);
         self.active.stored.store(due, Ordering::Release);
         if self.stored_settings.as_ref().is_some_and(|stored| must_end || *stored != self.settings) {
-            self.write_markers(due, None, ctx);
+            // The others may not have stored it yet, and until then the markers would hide the series that go on.
+            let pause = Duration::from_millis(self.shared.turns.lock().timing().patience_ms().unsigned_abs());
+            self.write_markers(
+                due,
+                Some(tokio::time::sleep(pause)),
+                self.setup.writer.unfinished.subscribe(),
+                ctx,
+            );
         }
     }
 
     /// Writes the staleness markers of a removed target.
     pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
         if let Some(EndSeries(end, pending)) = self.end.take().filter(|_| self.stored_settings.is_some()) {
-            self.write_markers(end.time(self.last_due), Some(pending), ctx);
+            self.write_markers(end.time(self.last_due), None, pending, ctx);
         }
     }
 
-    fn write_markers(&mut self, at: i64, pending: Option<watch::Receiver<()>>, ctx: &mut Context<Self>) {
+    fn write_markers(
+        &mut self,
+        at: i64,
+        pause: Option<Sleep>,
+        pending: watch::Receiver<()>,
+        ctx: &mut Context<Self>,
+    ) {
         self.stored_settings = None;
-        ctx.spawn(self.writer.clone().end(at).into_actor(self).map(move |ended, _, _| {
+        ctx.spawn(self.writer.clone().end(at, pause).into_actor(self).map(move |ended, _, _| {
             drop(pending);
             if let Err(err) = ended {
                 tracing::warn!(%err, "could not write stale markers for a removed or changed target");

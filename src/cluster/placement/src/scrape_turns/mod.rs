@@ -102,6 +102,8 @@ pub struct ScrapeTurns<S> {
     last_turn_until: i64,
     /// The scheduled time of the last `TurnAction::Store`.
     stored_due: i64,
+    /// Its slot, until a `TurnAction::Skip` or `SkipAndEnd` has settled who ends its series.
+    open_slot: Option<ReplicaSlot>,
     /// Whether the last scrape is one of this node that no other has taken.
     has_only_copy: bool,
     /// When the running `TurnAction::Store` began.
@@ -123,6 +125,7 @@ impl<S: Clone> ScrapeTurns<S> {
             last: LastScrape::None,
             last_turn_until: i64::MIN,
             stored_due: i64::MIN,
+            open_slot: None,
             has_only_copy: false,
             storing_since_ms: None,
             is_stopped: false,
@@ -184,6 +187,11 @@ impl<S: Clone> ScrapeTurns<S> {
         self.rounds.retain(|_, round| {
             round.is_decided() || round.at_ms.is_none() || matches!(round.stage, Stage::Offering { .. })
         });
+    }
+
+    /// The times of the target.
+    pub fn timing(&self) -> ScrapeTiming {
+        self.timing
     }
 
     /// Whether `stop` was called.
@@ -301,9 +309,18 @@ impl<S: Clone> ScrapeTurns<S> {
         self.stored_due >= due || self.rounds.get(&due).is_some_and(|round| round.scrape.is_some())
     }
 
+    /// Whether this node has the only scrape of an interval that can be in slot 0. Against any other, the wrong series would end.
+    fn has_first_slot(&self, due: i64) -> bool {
+        let slot = match self.rounds.get(&due) {
+            Some(Round { stage: Stage::Decided { slot, .. }, scrape: Some(_), .. }) => Some(*slot),
+            _ => self.open_slot.filter(|_| self.stored_due == due),
+        };
+        slot == Some(ReplicaSlot(0))
+    }
+
     /// What peers are told of a round: `Progress::None` until its scrape is final.
     fn outcome(&self, due: i64, round: &Round<S>) -> Progress {
-        let is_compared = round.scrape.is_some() && self.has_scrape(due - self.timing.interval_ms);
+        let is_compared = round.scrape.is_some() && self.has_first_slot(due - self.timing.interval_ms);
         match round.stage {
             Stage::Decided { is_final: true, .. } if round.is_continued || is_compared => Progress::Done,
             Stage::Decided { is_final: true, .. } => Progress::DoneAnew,

@@ -197,11 +197,13 @@ impl<S: Clone> ScrapeTurns<S> {
             }
             if !is_storing {
                 let Some(scrape) = round.scrape else {
-                    let is_cut_off = !round.is_continued && self.has_scrape(due - self.timing.interval_ms);
+                    // After an interval that this node has missed, nobody can say who has compared its last scrape.
+                    let is_continued = round.is_continued && self.stored_due == due - self.timing.interval_ms;
+                    let is_cut_off = self.open_slot.take().is_some() && !is_continued;
                     let must_end = std::mem::take(&mut self.has_only_copy) || is_cut_off;
                     return Some((due, if must_end { TurnAction::SkipAndEnd } else { TurnAction::Skip }));
                 };
-                (self.storing_since_ms, self.stored_due) = (Some(now_ms), due);
+                (self.storing_since_ms, self.stored_due, self.open_slot) = (Some(now_ms), due, Some(slot));
                 return Some((due, TurnAction::Store(slot, scrape)));
             }
         }

@@ -424,23 +424,26 @@ fn a_former_holder_with_the_last_scrape_goes_before_an_owner_without_it() {
 #[test]
 fn a_node_ends_its_series_if_the_next_scrape_is_only_on_nodes_that_lack_its_last() {
     let nodes = TargetNodes { me: "far".into(), holders: vec!["a".into(), "b".into()], ..Default::default() };
-    for (has_last, action) in [(true, TurnAction::Skip), (false, TurnAction::SkipAndEnd)] {
+    // The holder has the last scrape of the node, lacks it, has another of that time, or continues one that the node has missed.
+    for (first_due, slot, due, action) in [
+        (10_000, 0, 20_000, TurnAction::Skip),
+        (20_000, 0, 20_000, TurnAction::SkipAndEnd),
+        (10_000, 1, 20_000, TurnAction::SkipAndEnd),
+        (20_000, 0, 30_000, TurnAction::SkipAndEnd),
+    ] {
         let [mut far, mut holder] = [(); 2].map(|()| ScrapeTurns::new(TIMING));
         far.schedule(nodes.clone(), TIMING, 10_000);
-        for (turns, dues) in
-            [(&mut far, &[10_000][..]), (&mut holder, &[10_000, 20_000][usize::from(!has_last)..])]
-        {
-            for &due in dues {
-                turns.answer_offer(due, due, "old", ReplicaSlot(0), ());
+        for (turns, slot, dues) in [(&mut far, 0, 10_000..=10_000), (&mut holder, slot, first_due..=due)] {
+            for due in dues.step_by(10_000) {
+                turns.answer_offer(due, due, "old", ReplicaSlot(slot), ());
                 assert!(matches!(turns.poll(due, &|_| false), Some((_, TurnAction::Store(..)))));
                 turns.stored();
             }
         }
-        let Some((_, TurnAction::Inquire(_, turn))) = far.poll(22_000, &|_| false) else {
-            panic!("no inquiry")
-        };
-        far.inquired(22_000, 20_000, holder.answer_inquiry(22_000, 20_000, (turn, "far"), false));
-        assert_eq!(far.poll(22_000, &|_| false), Some((20_000, action)));
+        let now = due + 2_000;
+        let Some((_, TurnAction::Inquire(_, turn))) = far.poll(now, &|_| false) else { panic!("no inquiry") };
+        far.inquired(now, due, holder.answer_inquiry(now, due, (turn, "far"), false));
+        assert_eq!(far.poll(now, &|_| false), Some((due, action)));
     }
 }
 

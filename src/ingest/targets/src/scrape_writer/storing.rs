@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use koios_cluster::TimeRange;
 use koios_heads::local_push::{head_value, to_push_reason};
 use koios_heads::shard_routing::RoutedWrites;
@@ -132,12 +133,17 @@ impl ScrapeWriter {
         Ok(ScrapeOutcome { report, seconds, error, refused: me.refused, held })
     }
 
-    /// Writes staleness markers for all series, because the target is gone.
+    /// Writes staleness markers for all series after `pause`, because the target is gone or goes on elsewhere.
     ///
     /// # Errors
     /// After a panic, or when the storage does not take them.
-    pub async fn end(self, at: i64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    pub async fn end(
+        self,
+        at: i64,
+        pause: Option<Sleep>,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let writer = self.lock().await;
+        OptionFuture::from(pause).await;
         let (setup, count) = (writer.setup.clone(), writer.series_count());
         let (writer, routed) = compute(&setup.pool, count, writer, move |writer| {
             let affinity = ShardAffinity::BySource(writer.target.key);
@@ -219,9 +225,7 @@ impl Storing {
         while part.len() > 0 {
             let (me, (routed, sent)) = self.compute(move |me| (me.routed(&part), part)).await?;
             // No work is left after the pause, so the scrapes of a tick reach their shard before it begins a sync.
-            if let Some(pause) = pause.take() {
-                pause.await;
-            }
+            OptionFuture::from(pause.take()).await;
             match me.setup.router.append(routed).await {
                 Ok(written) => (self, part) = me.compute(move |me| me.take_result(sent, &written)).await?,
                 Err(e) => {

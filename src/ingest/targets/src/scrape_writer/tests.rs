@@ -221,7 +221,7 @@ async fn only_what_is_new_travels_with_text_and_a_takeover_adds_no_series() {
     assert_eq!(pass(&b, &a, 5, page).await, (2, true, Some(0)));
     assert_eq!([a.at(due(5))["y"], b.at(due(5))["y"]], [Some(2); 2]);
     assert_eq!(pass(&b, &a, 6, page).await, (1, false, Some(0)));
-    a.writer.clone().end(due(7)).await.unwrap();
+    a.writer.clone().end(due(7), None).await.unwrap();
     assert_eq!(a.markers(due(7)).len(), 2 + settings.report_count());
 }
 
