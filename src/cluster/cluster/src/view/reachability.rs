@@ -79,9 +79,9 @@ impl Reachability {
         is_new
     }
 
-    /// Records that the peer answered, which ends its ejection.
+    /// Records that the peer answered, which ends its ejection and that of its earlier processes. `ejected` does not tell them apart.
     pub fn record_success(&self, name: &str, generation: u64) {
-        self.failed.lock().remove(&(name.to_owned(), generation));
+        self.failed.lock().retain(|(peer, process), _| peer != name || *process > generation);
     }
 
     /// Records what the peer says of itself.
@@ -147,6 +147,9 @@ mod tests {
         assert!(reach.ejected().iter().eq(["a"]));
         reach.record_success("a", 1);
         assert!(!reach.is_ejected("a", 1));
+        assert!(!reach.record_failure("a", 1) && reach.record_failure("a", 1));
+        reach.record_success("a", 2);
+        assert!(reach.ejected().is_empty(), "the node has started again");
     }
 
     #[test]
