@@ -57,10 +57,7 @@ async fn a_router_passes_requests_to_a_cluster_that_loses_a_node() {
     }
     router.ready().await;
     until_status(204, &sample(1.0), writes).await;
-    // Of another series, because the node that is last in the quorum may get the refused value first, and keeps it.
-    let rival = |value| Push { path: "/api/v1/receive", ..Push::v1(vec![named("rival", &[(t, value)])]) };
-    until_status(204, &rival(1.0), writes).await;
-    until_status(400, &rival(2.0), writes).await;
+    until_status(400, &sample(2.0), writes).await;
     assert_eq!(Push::snappy(V2, b"\x22\x00").to(writes).await.unwrap().written, [Some(0); 3]);
 
     let mut served = Vec::new();
