@@ -110,13 +110,30 @@ struct Killing {
     after_ms: u64,
 }
 
+/// The recent samples of the targets that were down or have missed a scrape, for the message of a failure.
+async fn irregular(api: &Api) -> String {
+    let query = "up{job=\"probe\"}[6s]";
+    let data = api.query(query, now()).await.unwrap_or_default();
+    let is_irregular = |series: &&serde_json::Value| {
+        let values = series["values"].as_array().expect("samples");
+        values.len() < 5 || values.iter().any(|sample| sample[1] != "1")
+    };
+    let all = data["result"].as_array().into_iter().flatten();
+    format!("At {}: {}", now(), serde_json::Value::from_iter(all.filter(is_irregular).cloned()))
+}
+
 /// Asks the nodes until `is_over` is true of the time that has passed. Returns the number of queries.
 async fn watch(nodes: &[&Node], targets: usize, is_over: impl Fn(Duration) -> bool) -> usize {
     let (begun, mut asked) = (Instant::now(), 0);
     while !is_over(begun.elapsed()) {
         for node in nodes {
             let sum = node.api().number("sum(up{job=\"probe\"})", now()).await;
-            assert_eq!(sum, Ok(targets as f64), "{}", node.spec.name);
+            assert!(
+                sum == Ok(targets as f64),
+                "{}: {sum:?}. {}",
+                node.spec.name,
+                irregular(&node.api()).await
+            );
             asked += 1;
         }
         tokio::time::sleep(PAUSE).await;

@@ -16,6 +16,10 @@ use tokio::time::Sleep;
 
 use super::{EndSeries, Scraper};
 
+/// How long the markers wait for a scrape that only other nodes store. They hide the series that go on from a query that has not read
+/// that scrape: busy nodes store it late, and a query reads the nodes at different moments.
+const MARKER_PAUSE: Duration = Duration::from_secs(5);
+
 impl Scraper {
     pub(super) fn store(
         &mut self,
@@ -126,14 +130,8 @@ impl Scraper {
         self.advance(due, false);
         self.active.stored.store(due, Ordering::Release);
         if self.stored_settings.as_ref().is_some_and(|stored| must_end || *stored != self.settings) {
-            // The others may not have stored it yet, and until then the markers would hide the series that go on.
-            let pause = Duration::from_millis(self.shared.turns.lock().timing().patience_ms().unsigned_abs());
-            self.write_markers(
-                due,
-                Some(tokio::time::sleep(pause)),
-                self.setup.writer.unfinished.subscribe(),
-                ctx,
-            );
+            let pause = tokio::time::sleep(MARKER_PAUSE);
+            self.write_markers(due, Some(pause), self.setup.writer.unfinished.subscribe(), ctx);
         }
     }
 

@@ -89,6 +89,12 @@ impl LiveSeries {
         (self.due, self.is_of_process) = (scrape.due, true);
     }
 
+    /// Keeps those of `ids` that are not among these.
+    pub fn remove_from(&self, ids: &mut Vec<SeriesId>) {
+        let live = HashSet::<_>::from_iter(&self.ids);
+        ids.retain(|id| !live.contains(id));
+    }
+
     /// Ends all.
     pub fn take(&mut self) -> Vec<SeriesId> {
         std::mem::take(&mut self.ids)

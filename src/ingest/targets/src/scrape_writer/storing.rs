@@ -133,7 +133,8 @@ impl ScrapeWriter {
         Ok(ScrapeOutcome { report, seconds, error, refused: me.refused, held })
     }
 
-    /// Writes staleness markers for all series after `pause`, because the target is gone or goes on elsewhere.
+    /// Writes staleness markers for all series, because the target is gone or goes on elsewhere. Scrapes are stored during `pause`,
+    /// and their series get no marker.
     ///
     /// # Errors
     /// After a panic, or when the storage does not take them.
@@ -142,13 +143,19 @@ impl ScrapeWriter {
         at: i64,
         pause: Option<Sleep>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        let writer = self.lock().await;
-        OptionFuture::from(pause).await;
-        let (setup, count) = (writer.setup.clone(), writer.series_count());
+        let mut writer = self.clone().lock().await;
+        let mut ended = writer.live().take();
+        if let Some(pause) = pause {
+            drop(writer);
+            pause.await;
+            writer = self.lock().await;
+        }
+        let (setup, count) = (writer.setup.clone(), ended.len());
         let (writer, routed) = compute(&setup.pool, count, writer, move |writer| {
             let affinity = ShardAffinity::BySource(writer.target.key);
             let mut routed = RoutedWrites::new(writer.setup.router.shard_count(), count, affinity);
-            writer.live().take().into_iter().for_each(|id| routed.add(marker(WriteKey::Id(id), at)));
+            writer.live().remove_from(&mut ended);
+            ended.into_iter().for_each(|id| routed.add(marker(WriteKey::Id(id), at)));
             routed
         })
         .await?;
