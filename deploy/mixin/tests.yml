@@ -319,6 +319,19 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosWalArchiveFailing",job="koios"}', value: 1}]
 
+  - name: KoiosBackupOverdue
+    interval: 1m
+    input_series:
+      - *node
+      - {series: 'koios_backup_interval_seconds{job="koios",instance="a"}', values: 600x330}
+      - {series: 'koios_backup_last_success_timestamp_seconds{job="koios",instance="a"}', values: 0+60x29 1740x59 5400+60x240}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosBackupOverdue",job="koios"}', value: 1}]
+
   - name: KoiosWalCorrupted
     interval: 1m
     input_series:

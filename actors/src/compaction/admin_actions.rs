@@ -1,6 +1,4 @@
 //! Admin actions on the storage: deletions of series, cleaning of tombstones, and snapshots.
-//!
-//! All actions fail without `--web.enable-admin-api`, also when a peer requests them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -48,12 +46,9 @@ impl AdminActions {
 
     /// Rewrites the blocks of this node that have tombstones, and erases what was kept for an undo.
     async fn clean_tombstones(&self) -> Result<(), AdminError> {
-        if !self.deletions.setup.enabled {
-            return Err(AdminError::Disabled(self.deletions.setup.gossip.view().me.clone()));
-        }
         // Blocks that were kept for another change may have the deleted series too.
-        let removed = self.storage.removed.clone();
-        tokio::task::spawn_blocking(move || removed.erase(|_| true)).await?;
+        self.storage.removed.refresh().await?;
+        self.storage.removed.erase(|_| true).await?;
         let Some(compactor) = &self.compactor else {
             // Blocks in a shared bucket are rewritten by the node that holds the lease of their group, in its
             // next rounds.

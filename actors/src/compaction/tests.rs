@@ -83,7 +83,11 @@ async fn an_output_that_is_committed_and_not_yet_visible_loses_the_series_too() 
 #[actix::test]
 async fn records_beside_the_log_are_read_and_not_written() {
     let bench = Bench::open().await;
-    let recorded = async || koios_deletion::deletions::missed_by_wal(&bench.storage).await.unwrap();
+    let recorded = async || {
+        koios_deletion::deletions::missed_by_wal(&bench.storage.bucket, bench.storage.own_blocks())
+            .await
+            .unwrap()
+    };
     bench.delete_a().await;
     assert!(recorded().await.is_empty());
     let stored =

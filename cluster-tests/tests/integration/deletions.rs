@@ -143,21 +143,31 @@ impl Run {
         self.last = deletion;
     }
 
-    /// Requests a deletion while a peer has no admin API, or the bucket is away. A single node without one refuses none.
-    async fn delete_in_vain(&mut self) {
+    /// A node without the admin API obeys a deletion, also one that it has missed.
+    async fn delete_without_flag(&mut self) {
         self.bring_back().await;
+        let spec = self.nodes.pop().expect("a node").spec.clone();
+        let args = spec.args.iter().filter(|arg| *arg != ADMIN).cloned().collect();
+        self.steps.push(format!("{} loses the admin API", spec.name));
+        let missed = self.new_deletion();
+        self.delete(missed).await;
+        self.away = Some(NodeSpec { args, ..spec.clone() });
+        self.bring_back().await;
+        self.compare().await;
+        let (without_flag, deletion) = (self.nodes.pop().expect("a node"), self.new_deletion());
+        self.delete(deletion).await;
+        self.nodes.push(without_flag);
+        self.compare().await;
+        self.nodes.pop();
+        self.away = Some(spec);
+        self.bring_back().await;
+    }
+
+    /// Requests a deletion while the bucket of a single node is away.
+    async fn delete_in_vain(&mut self) {
         let deletion = self.new_deletion();
         self.steps.push(format!("refused {deletion:?}"));
-        if self.nodes.len() > 1 {
-            let spec = self.nodes.pop().expect("a node").spec.clone();
-            let args = spec.args.iter().filter(|arg| *arg != ADMIN).cloned().collect();
-            self.nodes.push(NodeSpec { args, ..spec.clone() }.start());
-            self.wait_for_all().await;
-            assert_eq!(self.send(0, deletion).await.0, 503, "{:#?}", self.steps);
-            self.nodes.pop();
-            self.away = Some(spec);
-            self.bring_back().await;
-        } else if let Some(bucket) = &self.bucket {
+        if let Some(bucket) = &self.bucket {
             std::fs::rename(bucket, bucket.with_extension("away")).expect("the bucket");
             assert_eq!(self.send(0, deletion).await.0, 503, "{:#?}", self.steps);
             std::fs::rename(bucket.with_extension("away"), bucket).expect("the bucket");
@@ -236,6 +246,7 @@ async fn run(count: usize, has_bucket: bool) {
                     run.write(25).await;
                 }
                 12 | 13 => run.delete(run.last).await,
+                14 if count > 1 => run.delete_without_flag().await,
                 14 => run.delete_in_vain().await,
                 15 => run.import().await,
                 16 | 17 => run.stop(false).await,
@@ -248,6 +259,10 @@ async fn run(count: usize, has_bucket: bool) {
         run.stop(false).await;
         run.bring_back().await;
         run.compare().await;
+        if count > 1 {
+            run.write(25).await;
+            run.delete_without_flag().await;
+        }
     }
 }
 

@@ -85,6 +85,7 @@ mod one_away;
 mod one_scrape;
 mod otlp;
 mod ownership;
+mod planned_changes;
 mod prometheus_import;
 mod pushed;
 mod pushed_heads;

@@ -89,6 +89,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("status", 7, &[]),
     ("actors", 8, &[]),
     ("http", 8, &[]),
+    ("scheduled-backup", 8, &[]),
     ("security", 9, &[]),
     ("tools", 10, &[]),
     ("node", 11, &[]),

@@ -34,12 +34,15 @@ const OWN_FILES: &str = "
     src/compaction/bucket-compaction/src/local_bucket.rs
     src/compaction/bucket-compaction/src/series_deletion.rs
     src/compaction/bucket-compaction/src/shared_bucket/shared_backend.rs
+    src/compaction/deletion/src/undo/bring_back.rs
     src/coordination/block-copies/src/backup.rs
     src/coordination/block-copies/src/holdings.rs
+    src/coordination/block-copies/src/kept_copies.rs
     src/coordination/block-copies/src/missed_deletions.rs
     src/coordination/block-copies/src/receiver.rs
     src/coordination/block-copies/src/sender.rs
     src/coordination/membership/src/join.rs
+    src/coordination/node-bucket/src/former_buckets.rs
     src/coordination/node-bucket/src/installation/claim.rs
     src/coordination/node-bucket/src/node_bucket.rs
     src/ingest/kubernetes/src/client.rs
@@ -47,7 +50,8 @@ const OWN_FILES: &str = "
     src/node/src/components/gossip.rs
     src/node/src/components/runtime.rs
     src/node/src/kubernetes_pod.rs
-    src/state/node-storage/src/removed_blocks.rs
+    src/state/node-storage/src/removed_blocks/in_bucket.rs
+    src/state/node-storage/src/removed_blocks/mod.rs
     src/store/objstore/src/block_transfer.rs
     src/store/store/src/block_import/source.rs
     src/store/store/src/sparse_block.rs

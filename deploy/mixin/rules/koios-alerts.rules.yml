@@ -226,6 +226,16 @@ groups:
           summary: Koios cannot archive its WAL.
           description: 'Samples that only {{ $labels.instance }} has are not copied to the bucket.'
           runbook: docs/operate/runbooks/KoiosWalArchiveFailing.md
+      - alert: KoiosBackupOverdue
+        expr: |-
+          time() - max by (cluster, namespace, job) (koios_backup_last_success_timestamp_seconds)
+          > max by (cluster, namespace, job) (koios_backup_interval_seconds) * 1.5
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A Koios cluster has no recent complete backup.
+          description: 'The scheduled backups of {{ $labels.job }} fail, are incomplete or take too long.'
+          runbook: docs/operate/runbooks/KoiosBackupOverdue.md
       - alert: KoiosWalCorrupted
         expr: |-
           prometheus_tsdb_wal_corruptions_total > 0 and time() - process_start_time_seconds < 3 * 3600

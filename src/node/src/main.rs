@@ -40,7 +40,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    servers::open_files::raise_limit();
+    koios_runtime::open_files::raise_limit();
     koios_runtime::allocator::prepare();
     #[cfg(debug_assertions)]
     koios_model::failpoint::arm_from_environment();

@@ -52,8 +52,8 @@ impl NodeApi for NodeApiHandler {
         self.ingest.target_registry.job_names()
     }
 
-    fn config_yaml(&self) -> String {
-        self.configuration.redacted_yaml()
+    fn config_yaml(&self, with_includes: bool) -> String {
+        self.configuration.redacted_yaml(with_includes)
     }
 
     fn runtime(&self) -> RuntimeInfo {

@@ -12,7 +12,7 @@ use koios_http::api::remote_write::only_writes;
 use koios_http::raw_urls::RawUrlStream;
 use koios_http::router::Router;
 use koios_model::SystemClock;
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, open_files};
 use koios_security::NodeSecurity;
 use koios_security::http::connection::{ClientStream, track_request};
 use koios_security::http::{authenticate, authorize};
@@ -21,7 +21,7 @@ use koios_telemetry::Registry;
 use tokio::runtime::Handle;
 
 use crate::servers::http::{Signals, http1_builder, socket_service, stop_signal};
-use crate::servers::{listeners, open_files};
+use crate::servers::listeners;
 use crate::settings::Settings;
 use crate::version::VERSION;
 

@@ -47,6 +47,7 @@ pub struct DrainContext {
     pub events: Arc<EventLog>,
     /// The permission to stop, and copies on the remaining nodes.
     pub departure: DepartureHandle,
+    pub copies: Arc<koios_block_copies::CopyExchange>,
 }
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -89,6 +90,8 @@ impl DrainContext {
             let copy = async { Ok(self.departure.hand_over_blocks(limit).await?) };
             run_step("copy blocks to the remaining nodes", limit + STEP_TIMEOUT, copy).await;
         }
+        let kept = async { Ok(self.copies.hand_over_kept(copy_limit.is_some()).await?) };
+        run_step("pass on what an undo needs", copy_limit.unwrap_or(STEP_TIMEOUT), kept).await;
         run_step("send the waiting alerts", STEP_TIMEOUT, self.notifier.stop().map(Ok)).await;
         run_step("leave", STEP_TIMEOUT, self.announce(NodeState::Leaving, news)).await;
         // Open event streams would prevent the server from stopping.

@@ -237,6 +237,7 @@ impl RunningNode {
             departure,
         });
         self.call_static_peers(peers.clone());
+        crate::components::start_backups(wiring, &api)?;
         let state = web::Data::new(self.api_state(wiring, &api, &writes)?);
         koios_http::debug::register(&state);
         components.register_doctor(settings);
@@ -270,7 +271,7 @@ impl RunningNode {
     ) -> Result<ApiState, String> {
         let Wiring { settings, components, frontend, .. } = wiring;
         let request_metrics = RequestMetrics::register(&api.registry);
-        let connections = servers::open_files::http_connections_max();
+        let connections = koios_runtime::open_files::http_connections_max();
         let shares = koios_http::tenants::RequestShares::new(connections, components.runtime.pool.clone());
         let write_capacities = [writes.memory.clone(), shares.writes.clone()];
         Ok(ApiState {
@@ -399,6 +400,7 @@ impl RunningNode {
             http,
             events: api.events.clone(),
             departure: api.departure.actor.clone(),
+            copies: api.departure.copies.clone(),
         })
     }
 

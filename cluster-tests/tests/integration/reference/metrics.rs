@@ -131,7 +131,11 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
             "url": format!("http://{}", other.addr),
             "write_relabel_configs": [{ "source_labels": ["__name__"], "regex": "up", "action": "drop" }],
         }],
-        "koios": { "receive": { "accept_ha_samples": true }, "storage": { "max_series_per_metric": 1 } },
+        "koios": {
+            "receive": { "accept_ha_samples": true },
+            "storage": { "max_series_per_metric": 1 },
+            "backup": { "directory": "backups" },
+        },
     });
     let limits = json!({ "limits": { "max_global_series_per_user": 1 } });
     let node = NodeSpec::new("busy", dir)

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use koios_block::{Block, BlockMeta, list_blocks};
+use koios_cluster_tests::binary::koios;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::push::{ms, named};
 use koios_cluster_tests::test_blocks::{START_MS, samples, write_block, write_foreign_block};
@@ -75,6 +76,17 @@ async fn blocks_are_merged_and_expire_for_each_tenant() {
         .expect("limits");
         until_equal(["", "ochre"], async || Ok(Vec::from_iter(levels(&bucket)?.into_keys()))).await;
         until_equal(["{} 909"], async || vector(&nodes[0], "ochre|violet|default-tenant", SUM).await).await;
+
+        // The shorter retention was a mistake. The undo fails until the node has read the file.
+        std::fs::write(dir.path().join("limits.yml"), "").expect("limits");
+        until_equal(true, async || {
+            let mut undo = std::process::Command::new(koios());
+            undo.args(["cluster", "undo", "retention", &format!("--url={}", nodes[0].spec.http())]);
+            let out = undo.output().map_err(|e| e.to_string())?;
+            out.status.success().then_some(true).ok_or_else(|| format!("{out:?}"))
+        })
+        .await;
+        until_sums(&nodes[0], 9.0).await;
     };
     tokio::join!(run(false), run(true));
 }

@@ -2,7 +2,9 @@
 
 mod backup;
 mod files;
+mod recovery_model;
 mod refusals;
+mod scheduled_backups;
 mod servers;
 mod skipping;
 

@@ -61,6 +61,8 @@ pub struct Config {
     /// Those that concern only this node: it neither follows them nor passes them on.
     pub local_settings: BTreeSet<&'static str>,
     redacted: String,
+    /// The same for the jobs of each included file, as the items of a list.
+    redacted_includes: String,
     pub(crate) cluster_part: Arc<ClusterPart>,
     /// The keys of the section `koios` as they are written, without secrets.
     pub(crate) koios_keys: BTreeMap<String, String>,
@@ -84,6 +86,11 @@ impl Config {
     /// The configuration as YAML with defaults filled in and every secret shown as `<secret>`.
     pub fn redacted_yaml(&self) -> String {
         self.redacted.clone()
+    }
+
+    /// The same with the jobs of the included files in `scrape_configs`.
+    pub fn redacted_yaml_with_includes(&self) -> String {
+        redacted_yaml::with_jobs(&self.redacted, &self.redacted_includes)
     }
 
     /// The part that belongs to the cluster and not to one node.
@@ -186,6 +193,7 @@ fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Config {
         own_settings: BTreeSet::new(),
         local_settings: BTreeSet::new(),
         redacted: String::new(),
+        redacted_includes: String::new(),
         cluster_part: Arc::default(),
         koios_keys: BTreeMap::new(),
         empty_retentions: Vec::new(),
@@ -239,7 +247,8 @@ fn include(config: &mut Config) -> Result<(), ConfigErrors> {
     for file in expand_globs(&config.scrape_config_files) {
         match include_one(&file, &config.global) {
             Err(found) => errors.extend(found.0),
-            Ok((jobs, shared)) => {
+            Ok((jobs, shared, redacted)) => {
+                config.redacted_includes += &redacted;
                 Arc::make_mut(&mut config.cluster_part).jobs.extend(shared);
                 for job in jobs {
                     if let Some(first) = owner.insert(job.job_name.clone(), file.clone()) {
@@ -253,16 +262,19 @@ fn include(config: &mut Config) -> Result<(), ConfigErrors> {
     if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) }
 }
 
+/// Also returns the jobs as they are shown.
 fn include_one(
     file: &Path,
     global: &GlobalConfig,
-) -> Result<(Vec<ScrapeConfig>, Vec<SharedJob>), ConfigErrors> {
+) -> Result<(Vec<ScrapeConfig>, Vec<SharedJob>, String), ConfigErrors> {
     let text = read_text(file)?;
     let ctx = Ctx::new(&file.to_string_lossy(), &text);
     let root = ctx.parse();
     let jobs = Section::open(&ctx, &root, "").read(|s| scrape::jobs(s, global));
-    let shared = cluster_part::jobs(&root, &jobs, &ctx.finish()?);
-    Ok((jobs, shared))
+    let marks = ctx.finish()?;
+    let (shared, redacted) =
+        (cluster_part::jobs(&root, &jobs, &marks), redacted_yaml::render_jobs(&root, &jobs, &marks.secrets));
+    Ok((jobs, shared, redacted))
 }
 
 fn duplicate_across(job: &str, second: &Path, first: &Path) -> ConfigError {

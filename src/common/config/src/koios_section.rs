@@ -1,10 +1,13 @@
 //! The section `koios:`, which Prometheus does not have. All fields are optional. Command-line flags and
 //! environment variables take precedence over them.
 
+pub(crate) mod backup;
+
 use std::path::PathBuf;
 
 use koios_model::ReplicaSlot;
 
+use self::backup::BackupSection;
 use crate::compaction::CompactSection;
 use crate::name_schemes::NameScheme;
 use crate::reader::document::default_by_reading;
@@ -211,6 +214,8 @@ pub struct KoiosSection {
     pub query: QuerySection,
     /// Remote write.
     pub receive: ReceiveSection,
+    /// Scheduled backups.
+    pub backup: Option<BackupSection>,
 }
 
 impl KoiosSection {
@@ -225,6 +230,7 @@ impl KoiosSection {
             compact: s.nested("compact", crate::compaction::read).unwrap_or_default(),
             query: s.nested("query", query).unwrap_or_default(),
             receive: s.nested("receive", receive).unwrap_or_default(),
+            backup: s.nested("backup", backup::read).flatten(),
         }
     }
 }

@@ -57,6 +57,7 @@ pub use http_client::{
     Authorization, BasicAuth, HttpClientConfig, HttpHeader, MinTlsVersion, ProxyConfig, SecretSource,
     TlsConfig, is_loopback_address, parse_http_client,
 };
+pub use koios_section::backup::{BackupPlace, BackupSection};
 pub use koios_section::{
     ClusterSection, KoiosSection, NodeSection, QuerySection, ReceiveSection, ScrapeSection, StorageSection,
     StoreSection, WalArchiveMode, WalSync, is_host_and_port,

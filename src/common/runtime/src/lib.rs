@@ -1,11 +1,12 @@
 //! What all asynchronous parts of a node share: supervised tasks, pauses between attempts, common times for loops,
-//! calls to the disk, and the memory of the process.
+//! calls to the disk, and the memory and the open files of the process.
 
 pub mod allocator;
 mod ask_error;
 mod backoff;
 pub mod disk;
 pub mod free_memory;
+pub mod open_files;
 mod tasks;
 mod ticks;
 

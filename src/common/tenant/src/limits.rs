@@ -243,6 +243,11 @@ pub struct TenantRetention {
 }
 
 impl TenantRetention {
+    /// One that does not follow later changes of the limits.
+    pub fn fixed(&self) -> Self {
+        Self { default_tenant: self.default_tenant.clone(), limits: self.limits.get().into() }
+    }
+
     /// Whether a block that ended `age_ms` ago is to be deleted. `None` is the default tenant.
     pub fn has_expired(&self, tenant: Option<&str>, age_ms: i64) -> bool {
         (1..age_ms).contains(&self.limit_ms(tenant))

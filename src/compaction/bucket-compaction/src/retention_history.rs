@@ -64,7 +64,8 @@ impl PlanText {
             tenants: if self.of_blocks.is_empty() && entries.is_empty() {
                 TenantRetention::default()
             } else {
-                tenants.clone()
+                // A shorter one must not apply before its grace period has begun.
+                tenants.fixed()
             },
             external_labels: Labels::from_pairs(&self.external_labels),
         })

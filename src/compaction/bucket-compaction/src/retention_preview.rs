@@ -32,6 +32,8 @@ pub struct SavedBytes {
     pub saved: u64,
     /// Blocks that could not be read.
     pub unread: u64,
+    /// Whether it may end stored samples that the retention in force keeps. `None` if that was not checked.
+    pub keeps_less: Option<bool>,
 }
 
 /// Opens a block with the list of its series, and with the index entries of those in `only`.
@@ -106,6 +108,8 @@ impl SeriesRetention {
         let blocks = Vec::from_iter(view.active_blocks().filter(|meta| counts(meta)));
         let (count, mut sum) =
             ((SERIES_MAX / blocks.len().max(1)).max(BLOCK_SERIES_MIN), SavedBytes::default());
+        let present = self.plan();
+        sum.keeps_less = Some(blocks.iter().any(|meta| present.keeps_more_than(&plan, meta, now_ms)));
         for meta in blocks {
             match self
                 .measure(meta, BlockExpiry::hidden(&plan, meta, level_of(meta), now_ms).series, count)

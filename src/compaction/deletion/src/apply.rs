@@ -38,9 +38,6 @@ impl Deletions {
     /// Whether this node could apply a deletion now.
     pub(crate) fn check(&self, deletion: &KnownDeletion) -> Result<(), DeletionRefusal> {
         let view = self.storage.view();
-        if !self.setup.enabled {
-            return Err(DeletionRefusal::Disabled);
-        }
         if self.storage.disk_hangs.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(DeletionRefusal::DiskHangs);
         }
@@ -150,6 +147,8 @@ impl Deletions {
             scope
         };
         let in_blocks = self.delete_in_blocks(entry, sets, scope).await?;
+        // After a failure the loop of `undo` goes on trying.
+        let _ = self.storage.removed.upload().await;
         let when = if entry.received_ms.is_some() { "" } else { " while this node was away" };
         tracing::info!(
             series,

@@ -120,7 +120,7 @@ impl Deletions {
     }
 
     /// By bucket, and of each the best one to ask first.
-    fn storing_nodes(&self) -> Vec<Arc<Member>> {
+    pub fn storing_nodes(&self) -> Vec<Arc<Member>> {
         let view = self.setup.gossip.view();
         let stores = |m: &&Arc<Member>| m.name == view.me || (!m.has_left() && !m.record.bucket.is_empty());
         let mut nodes = Vec::from_iter(view.members.values().filter(stores).cloned());
@@ -128,7 +128,8 @@ impl Deletions {
         nodes
     }
 
-    async fn ask<C: PeerCall>(
+    /// The answer of each of these nodes, and a warning for each that has none.
+    pub async fn ask<C: PeerCall>(
         &self,
         nodes: Vec<Arc<Member>>,
         calls: &PeerCalls,

@@ -10,9 +10,6 @@ type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// Why a node does not begin a deletion.
 #[derive(Debug, thiserror::Error)]
 pub enum DeletionRefusal {
-    /// The node runs without the admin API.
-    #[error("it does not have the admin API. Start it with --web.enable-admin-api")]
-    Disabled,
     /// The node has not applied the deletions that it missed.
     #[error("it is still starting. Try again later")]
     Starting,
@@ -54,9 +51,6 @@ pub enum DeletionRefusal {
 /// An error message for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// This node runs without the admin API.
-    #[error("admin APIs disabled on node {0}: start it with --web.enable-admin-api")]
-    Disabled(String),
     /// A node refused a deletion before any node recorded it.
     #[error("nothing was deleted, because node {node} refuses: {source}")]
     Refused {

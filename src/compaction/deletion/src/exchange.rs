@@ -28,9 +28,7 @@ impl Deletions {
     /// Starts the loop that applies what this node has missed or not finished; then peers may read its data.
     pub fn follow(self: &Arc<Self>) {
         self.setup.peers.reports().publish(Some(&UsesOnlyLog(true)));
-        if self.setup.enabled {
-            self.setup.tasks.supervise("missed-deletions", self.clone(), Self::run);
-        }
+        self.setup.tasks.supervise("missed-deletions", self.clone(), Self::run);
     }
 
     async fn run(self: Arc<Self>) {

@@ -209,6 +209,7 @@ impl Deletions {
     /// Answers the calls of the peer that has received a request.
     pub fn register_requests(self: &Arc<Self>, calls: &PeerCalls) {
         self.register_bucket_reports(calls);
+        self.register_comparison(calls);
         self.start_undo(calls);
         let deletions = self.clone();
         calls.register::<SettleWrites, _>(move |()| {
@@ -236,9 +237,6 @@ impl Deletions {
     }
 
     async fn follow_peer(self: Arc<Self>, action: DeleteAction) -> Result<(), AdminError> {
-        if !self.setup.enabled {
-            return Err(DeletionRefusal::Disabled.into());
-        }
         if !*self.caught_up.borrow() {
             // This node applies the deletion before it is ready.
             self.log.take(vec![action.deletion]);

@@ -13,12 +13,16 @@ use futures::stream;
 use koios_cluster::{Gossip, Member, TimeRange};
 use koios_deletion::Deletions;
 use koios_ledger::{Event, Scope};
+use koios_node_storage::removed_blocks::KeptBlock;
 use koios_peer_calls::{CallRefusal, Frames, PeerCalls, PeerClients};
+use koios_query::Querier;
+use koios_store::own_blocks::ClusterIdentity;
 use koios_telemetry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::error::CopyError;
+use crate::kept_copies::KeepCall;
 use crate::placement::Connect;
 use crate::protocol::{
     CopyAlone, CopyEnd, CopyFile, CopyOffer, CopyState, CopyTarget, Holdings, HoldingsRequest, PART_BYTES,
@@ -26,11 +30,11 @@ use crate::protocol::{
 use crate::receiver::CopyReceiver;
 use crate::sender::{CopyStats, PART_TIMEOUT};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch takes a fraction of a second, but the receiver may be busy.
 const HOLDINGS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The receiver reads a whole block, to verify it.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
 
 koios_peer_calls::peer_call! {
     OfferCall = Read("copy", CopyOffer) -> CopyState;
@@ -62,6 +66,10 @@ pub struct CopyExchange {
     pub deletions: Arc<Deletions>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
+    /// Says what queries would miss.
+    pub querier: Arc<Querier>,
+    /// The identity of the cluster.
+    pub cluster: ClusterIdentity,
     /// Counters of sent copies.
     pub stats: Arc<CopyStats>,
 }
@@ -70,6 +78,7 @@ impl CopyExchange {
     /// Answers the calls of senders.
     pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
         self.register_backup(calls);
+        self.follow_kept(calls);
         let exchange = self.clone();
         calls.register_blocking::<OfferCall>(move |offer| Ok(exchange.receiver.offer(&offer)));
         let exchange = self.clone();
@@ -85,18 +94,20 @@ impl CopyExchange {
     }
 
     /// Connects to peers that accept copies.
-    pub fn connector(&self) -> Connect {
-        let (peers, checked, deletions) =
-            (self.peers.clone(), self.checked_peers.clone(), self.deletions.clone());
-        Arc::new(move |member| {
-            let deletions = deletions.is_enabled().then(|| deletions.applied());
-            Arc::new(PeerTarget {
-                peers: peers.clone(),
-                checked_peers: checked.clone(),
-                member: member.clone(),
-                deletions,
-            })
-        })
+    pub fn connector(self: &Arc<Self>) -> Connect {
+        let exchange = self.clone();
+        Arc::new(move |member| Arc::new(exchange.target(member, None)))
+    }
+
+    /// With `kept`, the peer keeps the block for an undo.
+    pub(crate) fn target(&self, member: &Arc<Member>, kept: Option<KeptBlock>) -> PeerTarget {
+        PeerTarget {
+            peers: self.peers.clone(),
+            checked_peers: self.checked_peers.clone(),
+            member: member.clone(),
+            deletions: self.deletions.applied(),
+            kept,
+        }
     }
 
     /// Exports metrics about copies to other nodes.
@@ -167,7 +178,7 @@ impl CopyExchange {
 
     /// Puts a received block into the bucket, after the deletions that its sender had not applied.
     async fn end_copy(self: Arc<Self>, request: EndRequest) -> Result<(), CallRefusal> {
-        let Some(applied) = request.deletions.filter(|_| self.deletions.is_enabled()) else {
+        let Some(applied) = request.deletions else {
             return self.receiver.end(request.end).await.map_err(CallRefusal::failed);
         };
         let (_no_deletion, missed) =
@@ -187,12 +198,13 @@ impl CopyExchange {
 }
 
 /// A peer that accepts copies.
-struct PeerTarget {
+pub(crate) struct PeerTarget {
     peers: Arc<PeerClients>,
     checked_peers: Arc<PeerClients>,
     member: Arc<Member>,
-    /// Deletions of series that this node had applied before it read what it sends; `None` if it deletes nothing.
-    deletions: Option<BTreeSet<String>>,
+    /// Deletions of series that this node had applied before it read what it sends.
+    deletions: BTreeSet<String>,
+    kept: Option<KeptBlock>,
 }
 
 #[async_trait]
@@ -212,7 +224,13 @@ impl CopyTarget for PeerTarget {
     }
 
     async fn end(&self, end: &CopyEnd) -> Result<(), CopyError> {
-        let request = EndRequest { end: end.clone(), deletions: self.deletions.clone() };
+        if let Some(kept) = self.kept.clone() {
+            return Ok(self
+                .peers
+                .call::<KeepCall>(&self.member, &(kept, end.clone()), VERIFY_TIMEOUT)
+                .await?);
+        }
+        let request = EndRequest { end: end.clone(), deletions: Some(self.deletions.clone()) };
         Ok(self.peers.call::<EndCall>(&self.member, &request, VERIFY_TIMEOUT).await?)
     }
 

@@ -6,6 +6,7 @@
 //! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
 //!   the messages of `protocol` between nodes.
 //! - A node that leaves requests the `stop_permission`, and has all its blocks repaired as if it did not hold them (`hand_over`).
+//! - `kept_copies` does both for what an undo needs.
 //! - `backup` sends blocks to `koios backup`, and takes those of `koios restore`.
 
 pub mod backup;
@@ -16,6 +17,7 @@ pub mod exchange;
 pub mod hand_over;
 pub mod holders;
 pub mod holdings;
+mod kept_copies;
 pub mod lost_blocks;
 mod missed_deletions;
 pub mod placement;

@@ -229,7 +229,7 @@ fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), CopyError>
 }
 
 /// Checks that the files are those that were sent as block `id`, and syncs them.
-fn check_files(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
+pub(crate) fn check_files(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
     let came = file_sizes(dir)?;
     if came != *files {
         let [came, files] = [&came, files].map(|sizes| {

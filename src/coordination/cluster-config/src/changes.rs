@@ -80,7 +80,7 @@ impl ConfigLoaderSetup {
             is_ok: self.rules.check_files().is_ok() && configuration.check_discovery().is_ok(),
             loaded_ms: now_ms,
         };
-        *configuration.yaml.lock() = config.redacted_yaml();
+        *configuration.yaml.lock() = [config.redacted_yaml(), config.redacted_yaml_with_includes()];
         *configuration.offered_rules.lock() = self.rules.files();
         configuration.record_file_time(now_ms);
         configuration.loaded.lock().at_start = Some(Arc::new(config.clone()));
@@ -114,7 +114,7 @@ impl ConfigLoaderSetup {
             tracing::error!(err = %error, "configuration reload failed; the old configuration stays active");
         })?;
         if config.file.is_some() {
-            *self.configuration.yaml.lock() = config.redacted_yaml();
+            *self.configuration.yaml.lock() = [config.redacted_yaml(), config.redacted_yaml_with_includes()];
         }
         self.configuration.replace_with(&reloaded, self.clock.now_ms());
         self.load_rules(&config).await;
@@ -138,7 +138,8 @@ impl ConfigLoaderSetup {
         }
         match self.save_and_apply(&content, &origin).await {
             Ok(config) => {
-                *self.configuration.yaml.lock() = config.redacted_yaml();
+                *self.configuration.yaml.lock() =
+                    [config.redacted_yaml(), config.redacted_yaml_with_includes()];
                 self.record_load(true);
                 self.record_applied(&config, Arc::new(content), origin);
                 self.load_rules(&config).await;

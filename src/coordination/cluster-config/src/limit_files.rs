@@ -98,11 +98,12 @@ impl LimitFiles {
                 is_applied = false;
             } else if !std::mem::replace(&mut is_applied, true) {
                 let parsed = tokio::task::block_in_place(|| self.parse(&texts));
-                if parsed.is_ok() {
+                let error = parsed.map(|table| tenancy.limits.set(table)).err().map(|e| e.to_string());
+                if error.is_none() {
+                    // The retention takes the limits when this setting changes.
                     configuration
                         .set_tenant_limits(texts.into_iter().flatten().collect(), tenancy.clock.now_ms());
                 }
-                let error = parsed.map(|table| tenancy.limits.set(table)).err().map(|e| e.to_string());
                 let advice = "correct the file. Until then the limits stay as they were".to_owned();
                 error.iter().for_each(|err| tracing::error!(err, "{advice}"));
                 problems

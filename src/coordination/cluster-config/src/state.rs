@@ -49,8 +49,8 @@ pub struct NodeConfiguration {
     pub(crate) settings: Mutex<NodeSettings>,
     pub(crate) others: Mutex<PeerConfigurations>,
     pub(crate) status: Mutex<LoadStatus>,
-    /// The active configuration as YAML with masked secrets.
-    pub(crate) yaml: Mutex<String>,
+    /// The active configuration as YAML with masked secrets: without, and with the jobs of included files.
+    pub(crate) yaml: Mutex<[String; 2]>,
     pub(crate) last_good: LastGood,
     pub(crate) change_log: ChangeLog,
     pub(crate) loaded: Mutex<LoadedState>,
@@ -214,8 +214,8 @@ impl NodeConfiguration {
     }
 
     /// The active configuration as YAML with masked secrets.
-    pub fn redacted_yaml(&self) -> String {
-        self.yaml.lock().clone()
+    pub fn redacted_yaml(&self, with_includes: bool) -> String {
+        self.yaml.lock()[usize::from(with_includes)].clone()
     }
 
     /// Whether the active configuration is from a file of this node.

@@ -21,6 +21,7 @@ use koios_node_storage::{BlockStorage, StorageError};
 use koios_objstore::{BucketAccess, ConnectOptions};
 use koios_store::block_import::publish::list_block_objects;
 use koios_store::block_import::{BlockSource, ImportError, Labelling, import_block};
+use koios_store::installations::BlockOwner;
 use koios_store::{BucketIssue, BucketNotice, Catalogue, CatalogueView, FormerBucket};
 
 use crate::bucket_files::note_empty;
@@ -29,12 +30,16 @@ use crate::bucket_files::note_empty;
 const BYTES_PER_SECOND: u64 = 32 << 20;
 /// Pause while there is nothing to do, or after an error.
 const PAUSE: Duration = Duration::from_secs(5);
+/// The same until the current bucket is read.
+const START_PAUSE: Duration = Duration::from_secs(1);
 /// Time between two reads of a former bucket, nanoseconds.
 const READ_INTERVAL_NS: u64 = 60_000_000_000;
 /// How long peers may take to see a copied block, as for a new one.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(45);
 /// File with the ids of the blocks that are done, one per line.
 const DONE: &str = "done";
+/// Empty file that says that the node has taken what the bucket kept for an undo.
+const KEPT_TAKEN: &str = "kept-taken";
 
 /// A former bucket and the notes about it.
 pub struct FormerSource {
@@ -153,7 +158,24 @@ impl FormerSource {
     /// Whether nothing is left there.
     fn is_empty(&self) -> bool {
         let is_listed = !self.former.left().blocks().is_empty() || self.unlisted().is_some();
-        self.read_ns.is_some() && self.leaving.is_empty() && !is_listed
+        self.read_ns.is_some() && self.leaving.is_empty() && !is_listed && self.is_kept_taken()
+    }
+
+    /// A node keeps the blocks of its own bucket beside it.
+    fn is_kept_taken(&self) -> bool {
+        self.private || self.dir.join(KEPT_TAKEN).exists()
+    }
+
+    /// Takes what an undo needs, once.
+    async fn take_kept(&self, storage: &BlockStorage) -> Result<(), StorageError> {
+        if self.is_kept_taken() || self.read_ns.is_none() || self.former.bucket.id() == storage.bucket.id() {
+            return Ok(());
+        }
+        let is_own = |meta: &BlockMeta| storage.own_blocks().owner(meta) != BlockOwner::Other;
+        storage.removed.take_from(&self.former.bucket, &self.dir.join("kept"), is_own).await?;
+        let path = self.dir.join(KEPT_TAKEN);
+        let note = koios_runtime::disk::create_dir(&self.dir).and_then(|()| std::fs::write(&path, ""));
+        note.map_err(StorageError::file(&path))
     }
 
     /// Notes the blocks that only this node can read and that nobody copies. Returns the problem for `/cluster`.
@@ -231,7 +253,11 @@ impl FormerBuckets {
                 "could not copy a block from the former bucket, will retry"
             );
             self.error = round.as_ref().err().map(ToString::to_string);
-            let pause = if matches!(round, Ok(true)) { Duration::ZERO } else { PAUSE };
+            let pause = match round {
+                Ok(true) => Duration::ZERO,
+                Ok(false) if !self.storage.view().was_read() => START_PAUSE,
+                _ => PAUSE,
+            };
             tokio::time::sleep(pause).await;
         }
         self.storage.view().status().set(BucketIssue::Moving, None);
@@ -256,10 +282,17 @@ impl FormerBuckets {
             todo.extend(mine);
         }
         self.report_progress(todo.len());
-        let Some((_, at, meta)) = todo.into_iter().min_by_key(|(order, ..)| *order) else { return Ok(false) };
         if storage.bucket.check_writable().is_err() || !storage.view().was_read() {
             return Ok(false);
         }
+        let mut kept = Ok(());
+        for source in &self.sources {
+            kept = kept.and(source.take_kept(storage).await);
+        }
+        self.note_untaken_kept();
+        let Some((_, at, meta)) = todo.into_iter().min_by_key(|(order, ..)| *order) else {
+            return kept.map(|()| false);
+        };
         let moved = self.move_block(at, &meta).await;
         if moved.is_err() {
             *self.failures.entry(meta.ulid).or_default() += 1;
@@ -294,14 +327,13 @@ impl FormerBuckets {
         storage.view().status().set(BucketIssue::Former, problem);
         // The current bucket may turn out to be a former one at another address.
         let is_over =
-            |source: &FormerSource| source.is_empty() || source.former.bucket.id() == storage.bucket.id();
-        for source in self.sources.iter().filter(|f| is_over(f)) {
+            |source: &mut FormerSource| source.is_empty() || source.former.bucket.id() == storage.bucket.id();
+        let before = self.sources.len();
+        for source in self.sources.extract_if(.., is_over) {
             tracing::info!(bucket = source.former.bucket.location(), "nothing is left in the former bucket");
             note_empty(&storage.dir, source.former.bucket.id());
             koios_runtime::disk::remove_dir(&source.dir);
         }
-        let before = self.sources.len();
-        self.sources.retain(|f| !is_over(f));
         if self.sources.len() < before {
             storage.view().status().set_former(self.sources.iter().map(|f| f.former.clone()).collect());
         }
@@ -322,6 +354,11 @@ impl FormerBuckets {
                 .to_owned(),
         });
         self.storage.view().status().set(BucketIssue::Moving, notice);
+        self.note_untaken_kept();
+    }
+
+    fn note_untaken_kept(&self) {
+        self.storage.removed.awaits_former.set(self.sources.iter().any(|source| !source.is_kept_taken()));
     }
 
     async fn move_block(&mut self, at: usize, meta: &Arc<BlockMeta>) -> Result<(), StorageError> {

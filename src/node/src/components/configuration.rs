@@ -113,6 +113,7 @@ struct ConfiguredComponents {
 
 impl ConfiguredComponents {
     /// Selectors come first, because they may keep what a shorter retention would delete.
+    /// It takes the limits of tenants as they are at this moment.
     fn set_retention(&self, config: &Config, retention: Retention) {
         self.series_retention.configure(config, retention.time_ms);
         self.retention.set(retention);
@@ -158,6 +159,9 @@ impl ConfigurableNode for ConfiguredComponents {
         if let Some(file) = &settings.secret_file {
             reload_secrets(&self.ring, file, &self.node, &self.events)?;
         }
+        if let Some((running, reloaded)) = self.ingest.tenancy.as_ref().zip(settings.tenancy.as_ref()) {
+            running.limits.set(reloaded.limits.get());
+        }
         if settings.config.file.is_some() {
             self.apply_file(&settings).await?;
         } else {
@@ -165,9 +169,6 @@ impl ConfigurableNode for ConfiguredComponents {
             self.args.tracing.apply(&settings.config);
         }
         koios_telemetry::set_log_level(settings.log_level()).map_err(|e| e.to_string())?;
-        if let Some((running, reloaded)) = self.ingest.tenancy.as_ref().zip(settings.tenancy) {
-            running.limits.set(reloaded.limits.get());
-        }
         log_unsupported(&settings.config);
         Ok((settings.config, settings.configuration))
     }
@@ -184,11 +185,11 @@ impl ConfigurableNode for ConfiguredComponents {
     }
 
     async fn apply_settings(&self, config: &Config) -> Result<(), ApplyError> {
-        self.set_retention(config, crate::settings::storage::retention(&self.args, config)?);
         let files = self.args.tenants.limit_files();
         if let Some(tenancy) = self.ingest.tenancy.as_ref().filter(|_| files.paths.is_empty()) {
             tenancy.limits.set(files.table(&config.tenant_limits)?);
         }
+        self.set_retention(config, crate::settings::storage::retention(&self.args, config)?);
         Ok(self.ingest.reload_head_limits(config).await?)
     }
 

@@ -11,6 +11,7 @@ use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, SecondCopie
 use koios_deletion::{DeletionSetup, Deletions};
 use koios_membership::NodeRemoval;
 use koios_membership::lost_data::LostData;
+use koios_scheduled_backup::{OwnCluster, ScheduledBackups};
 
 use super::{NodeComponents, Wiring};
 
@@ -31,7 +32,7 @@ impl DepartureComponents {
     pub fn start(wiring: Wiring<'_>) -> Self {
         let Wiring { settings, me, components, gossip, peers, .. } = wiring;
         let NodeComponents { runtime, blocks, cluster, .. } = components;
-        let admin = admin_actions(wiring);
+        let (admin, ring) = (admin_actions(wiring), settings.ring.clone());
         let copies = Arc::new(CopyExchange {
             receiver: CopyReceiver {
                 storage: blocks.storage.clone(),
@@ -42,6 +43,10 @@ impl DepartureComponents {
             checked_peers: peers.clone(),
             deletions: admin.deletions.clone(),
             gossip: gossip.clone(),
+            querier: wiring.querier.clone(),
+            cluster: Arc::new(move || {
+                ring.membership().cluster().map(|id| id.to_string()).unwrap_or_default()
+            }),
             stats: Arc::default(),
         });
         let setup = DepartureSetup {
@@ -82,11 +87,19 @@ impl DepartureComponents {
     }
 }
 
+/// Starts the backups that `koios.backup` asks for.
+pub fn start_backups(wiring: Wiring<'_>, api: &crate::node_api::NodeApiHandler) -> Result<(), String> {
+    let Some(section) = &wiring.settings.config.koios.backup else { return Ok(()) };
+    let (rules, calls) = (api.rules.rules.clone(), wiring.components.cluster.calls.clone());
+    let stored_rules = Box::new(move || rules.stored_groups());
+    let cluster = OwnCluster { copies: api.departure.copies.clone(), calls, stored_rules };
+    ScheduledBackups::start(section, cluster, wiring.registry).map_err(|why| format!("koios.backup: {why}"))
+}
+
 fn admin_actions(wiring: Wiring<'_>) -> Arc<AdminActions> {
-    let Wiring { settings, me, components, gossip, peers, .. } = wiring;
+    let Wiring { me, components, gossip, peers, .. } = wiring;
     let NodeComponents { runtime, ingest, blocks, queries, .. } = components;
     let setup = DeletionSetup {
-        enabled: settings.args.web_enable_admin_api,
         born_ms: (me.generation.born / 1_000_000) as i64,
         has_tenants: ingest.tenancy.is_some(),
         tasks: runtime.tasks.clone(),
@@ -106,7 +119,7 @@ fn admin_actions(wiring: Wiring<'_>) -> Arc<AdminActions> {
 }
 
 /// What makes second copies, with the directory `out_dir` below the storage path.
-fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange, out_dir: &str) -> SecondCopies {
+fn second_copies(wiring: Wiring<'_>, copies: &Arc<CopyExchange>, out_dir: &str) -> SecondCopies {
     let Wiring { settings, components, .. } = wiring;
     let NodeComponents { ingest, cluster, queries, .. } = components;
     let applied = ingest.applied.clone();

@@ -340,7 +340,7 @@ pub fn shard_options(settings: &Settings, number: usize) -> ShardOptions {
         wal: WalOptions { sync: settings.wal_sync, ..WalOptions::default() },
         exemplars_max: head_limits(&settings.config, shard_count(settings)).exemplars_max,
         encodings: settings.features.encodings.clone(),
-        records_arrivals: settings.args.web_enable_admin_api,
+        records_arrivals: true,
         ..defaults
     }
 }

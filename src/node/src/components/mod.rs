@@ -33,7 +33,7 @@ use tokio::runtime::Handle;
 
 pub use blocks::BlockComponents;
 pub use cluster::ClusterComponents;
-pub use departure::DepartureComponents;
+pub use departure::{DepartureComponents, start_backups};
 pub use ingest::{IngestComponents, shard_options};
 pub use queries::QueryComponents;
 pub use runtime::NodeRuntime;

@@ -21,7 +21,7 @@ use koios_peer_calls::{CoalescingStream, PeerService};
 use koios_proto::DESCRIPTORS;
 use koios_proto::peer::peer_server::PeerServer;
 use koios_query::thanos::thanos_query::QueryService;
-use koios_runtime::next_tick;
+use koios_runtime::{next_tick, open_files};
 use koios_store::storeapi::ApiSources;
 use koios_store::storeapi::api_resources::ApiResourceService;
 use koios_store::storeapi::call_metrics::{CallMetrics, CountedService};
@@ -35,7 +35,6 @@ use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::servers::open_files;
 use koios_security::NodeSecurity;
 use koios_security::counted_stream::{CountedStream, PeerBytes, counted};
 use koios_security::grpc::{AuthorizedService, GrpcConnection};

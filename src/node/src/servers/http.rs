@@ -21,11 +21,11 @@ use koios_http::raw_urls::{RawUrlStream, restore_query};
 use koios_http::route_prefix::{RoutePrefix, strip_prefix};
 use koios_http::routes::AllowedOrigins;
 use koios_http::{ApiState, NodeApi, request_metrics};
+use koios_runtime::open_files;
 use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::node_api::NodeApiHandler;
-use crate::servers::open_files;
 use crate::settings::Settings;
 use koios_security::NodeSecurity;
 use koios_security::http::connection::{ClientStream, ConnectionServer, IDLE_TIMEOUT, track_request};

@@ -3,7 +3,6 @@
 pub mod grpc;
 pub mod http;
 pub mod listeners;
-pub mod open_files;
 
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;

@@ -24,7 +24,8 @@ pub struct AlertmanagerUrls {
 }
 
 impl AlertmanagerUrls {
-    pub(crate) fn of<'a>(config: &AlertmanagerConfig, groups: impl Iterator<Item = &'a TargetGroup>) -> Self {
+    /// Those of a set, among the targets that its discovery has found.
+    pub fn of<'a>(config: &AlertmanagerConfig, groups: impl Iterator<Item = &'a TargetGroup>) -> Self {
         let (mut urls, mut problem) = (Self::default(), None);
         let parts = config.path_prefix.split('/').filter(|part| !part.is_empty());
         let path = format!("/{}", parts.chain(["api/v2/alerts"]).collect::<Vec<_>>().join("/"));

@@ -65,8 +65,8 @@ pub struct NodeInfo {
 pub trait NodeApi: Send + Sync + 'static {
     /// The names of this node's scrape jobs.
     fn scrape_jobs(&self) -> std::collections::BTreeSet<String>;
-    /// The active configuration as YAML with masked secrets.
-    fn config_yaml(&self) -> String;
+    /// The active configuration as YAML with masked secrets. `with_includes` adds the jobs of `scrape_config_files`.
+    fn config_yaml(&self, with_includes: bool) -> String;
     /// Values for `/api/v1/status/runtimeinfo`.
     fn runtime(&self) -> RuntimeInfo;
     /// The rules of the cluster.

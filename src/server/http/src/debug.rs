@@ -86,7 +86,7 @@ fn read(state: &ApiState, name: &str) -> Result<Vec<u8>, CallRefusal> {
             String::from_utf8_lossy(&logs).split_inclusive('\n').filter(|line| !is_audit(line)).collect()
         }
         "clock" => format!("{}\n", state.clock.now_ms()),
-        "config" => state.node.config_yaml(),
+        "config" => state.node.config_yaml(false),
         "flags" => state.node_info.flags.iter().map(|(name, value)| format!("--{name}={value}\n")).collect(),
         "metrics" => state.node.metrics(),
         "members" => {

@@ -26,7 +26,8 @@ pub async fn safe_to_stop(state: web::Data<ApiState>, request: HttpRequest) -> H
 
 async fn check_safe_to_stop(state: &web::Data<ApiState>, returns: bool) -> (StatusCode, String) {
     let reasons = if returns { safe_to_stop::reasons_to_return } else { safe_to_stop::blocking_reasons };
-    let found = koios_status::with_status_input(&state.querier, state.clock.now_ms(), reasons);
+    let mut found = koios_status::with_status_input(&state.querier, state.clock.now_ms(), reasons);
+    found.extend(state.node.deletions().unreplicated_kept().filter(|_| !returns));
     if !found.is_empty() {
         return (StatusCode::CONFLICT, found.iter().map(|r| format!("no: {r}\n")).collect());
     }

@@ -19,8 +19,10 @@ const PARTS_MAX: u64 = 256;
 
 /// The WAL of some shards, and what becomes of it.
 pub struct WalBlocks {
-    /// Says how the blocks of this cluster are labelled.
-    pub storage: Arc<BlockStorage>,
+    /// Says how the blocks of this cluster are labelled. `None` outside a node.
+    pub storage: Option<Arc<BlockStorage>>,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
     /// Number and directory of each shard.
     pub shards: Vec<(u16, PathBuf)>,
     /// For all shards, but for directory and number.
@@ -58,7 +60,7 @@ impl WalBlocks {
     }
 
     fn write_part(&self, part: WalPart, (blocks, bad_file): &mut WrittenBlocks) -> Result<(), TsdbError> {
-        let (clock, heads) = (&self.storage.clock, self.scratch.join("head"));
+        let (clock, heads) = (&self.clock, self.scratch.join("head"));
         koios_runtime::allocator::trim();
         let replay_memory = match part.count {
             PARTS_MAX.. => RequestMemory::unlimited(),
@@ -114,9 +116,10 @@ impl WalBlocks {
     }
 
     fn describe(&self, part: &HeadPart, id: BlockId) -> BlockMetaExtras {
-        let (own, mut extras) = (self.storage.own_blocks(), part.extras(&self.external));
-        let thanos = extras.thanos.get_or_insert_default();
-        own.name_slot(thanos, id, self.storage.view().blocks());
+        let mut extras = part.extras(&self.external);
+        let Some(storage) = &self.storage else { return extras };
+        let (own, thanos) = (storage.own_blocks(), extras.thanos.get_or_insert_default());
+        own.name_slot(thanos, id, storage.view().blocks());
         // An archive with other labels may be that of another installation that had no folder of its own.
         if let Some(cluster) = own.cluster().filter(|id| !id.is_empty() && self.external == own.labels()) {
             thanos.set_cluster(&cluster);

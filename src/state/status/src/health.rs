@@ -202,7 +202,7 @@ fn absent_endpoint(input: &StatusInput<'_>, e: &AbsentEndpoint) -> HealthIssue {
 }
 
 /// Data that a query would lack, by the nodes that would have to serve it.
-pub(super) fn missing(input: &StatusInput<'_>) -> Vec<HealthIssue> {
+pub fn missing(input: &StatusInput<'_>) -> Vec<HealthIssue> {
     let mut by_holders: BTreeMap<(Vec<String>, String), MissingRange> = BTreeMap::new();
     let mut found = missing_ranges(&input.absent(), i64::MIN, input.now_ms);
     found.extend(super::coverage::unreadable_blocks(input.catalogue));

@@ -40,22 +40,32 @@ impl Extraction {
         self.new_id(source.ulid, source.part())
     }
 
+    /// Hides the other samples of a block.
+    ///
+    /// # Errors
+    /// When the block is damaged.
+    pub fn select(&self, source: &mut Block) -> Result<(), CompactError> {
+        let (first, last) = self.range;
+        let (end, resolution) = (source.meta().max_time, source.meta().resolution());
+        if last < end {
+            let mut tombstones = source.tombstones().clone();
+            let later = (window_end(last, resolution.max(1)).max(last) + 1, end);
+            add_deletions(source, &mut tombstones, &self.selectors, later)?;
+            source.set_tombstones(tombstones);
+        }
+        let kept = self.selectors.iter().map(|set| (set.clone(), first));
+        let rules = Vec::from_iter(kept.chain([(Vec::new(), i64::MAX)]));
+        source.set_expiry(Some(Arc::new(SeriesExpiry(vec![rules]))));
+        Ok(())
+    }
+
     /// Writes and verifies the new block below `parent`. `None` if `source` has no such samples.
     ///
     /// # Errors
     /// Those of a merge.
     pub fn write(&self, mut source: Block, parent: &Path) -> Result<Option<BlockMeta>, CompactError> {
         let original = source.meta().clone();
-        let (first, last) = self.range;
-        if last < original.max_time {
-            let mut tombstones = source.tombstones().clone();
-            let later = (window_end(last, original.resolution().max(1)).max(last) + 1, original.max_time);
-            add_deletions(&source, &mut tombstones, &self.selectors, later)?;
-            source.set_tombstones(tombstones);
-        }
-        let kept = self.selectors.iter().map(|set| (set.clone(), first));
-        let rules = Vec::from_iter(kept.chain([(Vec::new(), i64::MAX)]));
-        source.set_expiry(Some(Arc::new(SeriesExpiry(vec![rules]))));
+        self.select(&mut source)?;
         let applied = AppliedChanges { rewrites: self.rewrites.clone(), ..AppliedChanges::default() };
         let options = MergeOptions::new(parent, self.output_id(&original), &|| false);
         let made = merge_blocks(&[source], &MergeOptions { applied: Some(&applied), ..options })?;

@@ -5,14 +5,18 @@
 //! that queries would prefer to it (`SampleRank`). Deleted samples do not count. Series are known by the hash of their
 //! labels. Memory: the samples of one series, and one batch.
 
+mod block_comparison;
+
 use std::collections::HashMap;
 use std::path::Path;
 
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockError, BlockMetaExtras, BlockWriter};
-use koios_chunk::{Chunk, ChunkError};
+use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding};
 use koios_model::{BlockId, Labels, METRIC_NAME, SampleColumns, cooperative, is_stale};
 use serde::{Deserialize, Serialize};
+
+pub use block_comparison::{BlockComparison, intersect};
 
 /// The metric that says whether a scrape has succeeded.
 pub const UP: &str = "up";
@@ -68,7 +72,7 @@ fn samples_of(runs: &[Run]) -> impl Iterator<Item = (i64, SampleRank)> + '_ {
     })
 }
 
-/// Time and rank of the samples of `chunks` within `times`.
+/// Time and rank of the samples of `chunks` within `times`. Of downsampled chunks, those of their windows.
 ///
 /// # Errors
 /// When a chunk does not decode.
@@ -79,7 +83,11 @@ pub fn ranked_samples(
 ) -> Result<Vec<(i64, SampleRank)>, ChunkError> {
     let mut columns = SampleColumns::default();
     for chunk in chunks.iter().filter(|c| c.overlaps(first, last)) {
-        chunk.read(first, last, &mut columns)?;
+        if chunk.encoding != Encoding::Aggregate {
+            chunk.read(first, last, &mut columns)?;
+        } else if let Some(counts) = chunk.aggregate(Aggregate::Count)? {
+            counts.read(first, last, &mut columns)?;
+        }
     }
     Ok(columns.times.iter().zip(&columns.values).map(|(t, v)| (*t, SampleRank::of(*v, is_up))).collect())
 }
@@ -343,23 +351,46 @@ impl<'a> LackingSamples<'a> {
     /// # Errors
     /// When the block is damaged.
     pub fn add_block(&mut self, block: &Block) -> Result<(), BlockError> {
-        let Some(bounds) = &self.batch.bounds else {
+        if self.batch.bounds.is_none() {
             let (first, last) = self.batch.times().unwrap_or((0, -1));
             for series in block.select(&[koios_model::Matcher::equal(METRIC_NAME, UP)], first, last)? {
                 self.add_chunks(series.labels.hash64(), &series.chunks).map_err(undecodable)?;
             }
             return Ok(());
-        };
+        }
+        self.add_series(block, &self.wanted_series(block)?)
+    }
+
+    /// The ascending numbers of the series of a block of which samples are still lacking. Reads only its index.
+    ///
+    /// # Errors
+    /// When the block is damaged.
+    pub fn wanted_series(&self, block: &Block) -> Result<Vec<u32>, BlockError> {
+        let Some(bounds) = &self.batch.bounds else { return Ok(Vec::new()) };
         let [first, last] =
             bounds.each_ref().map(|b| Labels::from_pairs(b.iter().map(|(n, v)| (&**n, &**v))));
         let numbers: Vec<u32> = block.index().all_series()?.collect();
         let start = numbers.partition_point(|n| block.index().series(*n).is_ok_and(|s| s.labels < first));
+        let mut wanted = Vec::new();
         for &number in &numbers[start..] {
             cooperative::yield_now();
-            let mut entry = block.index().series(number)?;
-            if entry.labels > last {
+            let labels = block.index().series(number)?.labels;
+            if labels > last {
                 break;
             }
+            wanted.extend(self.wanted(labels.hash64()).map(|_| number));
+        }
+        Ok(wanted)
+    }
+
+    /// Strikes out the samples of some series of a block.
+    ///
+    /// # Errors
+    /// When the block is damaged.
+    pub fn add_series(&mut self, block: &Block, numbers: &[u32]) -> Result<(), BlockError> {
+        for &number in numbers {
+            cooperative::yield_now();
+            let mut entry = block.index().series(number)?;
             let hash = entry.labels.hash64();
             if let Some((from, until)) = self.wanted(hash) {
                 entry.chunks.retain(|c| c.min_time <= until && from <= c.max_time);

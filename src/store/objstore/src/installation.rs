@@ -18,8 +18,8 @@ use crate::error::ObjstoreError;
 /// Id of the first installation of a bucket.
 pub const FIRST_INSTALLATION: &str = "";
 /// The folders that each installation has for itself.
-const OWN_FOLDERS: [&str; 5] =
-    ["_koios/wal", "_koios/decision/wal", "_koios/stored", "_koios/deletion", "_koios/due"];
+const OWN_FOLDERS: [&str; 6] =
+    ["_koios/wal", "_koios/decision/wal", "_koios/stored", "_koios/deletion", "_koios/due", "_koios/removed"];
 const FURTHER_INSTALLATIONS: &str = "_koios/installations";
 /// How long a request for such an object waits until the installation is known.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +53,16 @@ impl Bucket {
     /// Sets the installation of this bucket and its clones.
     pub fn set_installation(&self, id: &str) {
         self.installation.send_replace(Some(id.to_owned()));
+    }
+
+    /// Whether another installation than the first has objects of its own.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn has_further_installations(&self) -> Result<bool, ObjstoreError> {
+        let path = Path::from(FURTHER_INSTALLATIONS);
+        let list = self.store()?.list_with_delimiter(Some(&path)).await;
+        Ok(!list.map_err(|e| ObjstoreError::store("list", &path, e))?.common_prefixes.is_empty())
     }
 
     /// Id of the installation, if it is known.

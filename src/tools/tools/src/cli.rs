@@ -57,12 +57,12 @@ pub enum Command {
     /// Back up all data of a running cluster to a directory or a bucket.
     ///
     /// Only new blocks are copied, and each is verified. The same command goes on after an interruption. The exit status
-    /// is 3 if some data is missing. The nodes need --web.enable-admin-api.
+    /// is 3 if some data is missing. The node needs --web.enable-admin-api.
     Backup(crate::transfer::BackupArgs),
     /// Bring the samples of a backup into a running cluster.
     ///
-    /// It also reads a copy of a bucket, or a snapshot. Nothing in the cluster is removed. The same command goes on after
-    /// an interruption. The exit status is 3 if some data is missing. The node needs --web.enable-admin-api.
+    /// It also reads a copy of a bucket, or a snapshot. It sends only what the cluster lacks, and removes nothing, so it can
+    /// be repeated. The exit status is 3 if some data is missing. The node needs --web.enable-admin-api.
     Restore(crate::transfer::RestoreArgs),
     /// Ask two servers the same queries and list the differences.
     ///
@@ -233,7 +233,7 @@ pub enum ClusterCommand {
     Rewrite(crate::reports::rewrite::ClusterRewriteArgs),
     /// Take back a deletion, a rewrite or a shorter retention.
     ///
-    /// That is possible for a day. Put the earlier retention back first. The nodes need --web.enable-admin-api.
+    /// That is possible for a day. Put the earlier retention back first. The node needs --web.enable-admin-api.
     Undo(crate::reports::undo::UndoArgs),
     /// Show who has changed data or settings, and who was refused.
     ///
@@ -245,7 +245,7 @@ pub enum ClusterCommand {
 pub enum ConfigCommand {
     /// Show what a configuration file would change. Nothing is changed.
     ///
-    /// The exit status is 1 if a reload would refuse the file, and 3 if targets, rules or history would be lost.
+    /// The exit status is 1 if a reload would refuse the file, and 3 if targets, series, rules, alerts or history would be lost.
     Plan(crate::reports::plan::PlanArgs),
 }
 

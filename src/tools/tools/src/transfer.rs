@@ -2,6 +2,7 @@
 
 mod backup;
 mod compare;
+mod copied_bucket;
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};

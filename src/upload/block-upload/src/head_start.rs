@@ -72,7 +72,8 @@ async fn empty_own_wal(
     let scratch = storage.dir.join("cut").join("wal");
     let first = shards.first().ok_or("the head has no shard")?.clone();
     let wal = WalBlocks {
-        storage: storage.clone(),
+        storage: Some(storage.clone()),
+        clock: storage.clock.clone(),
         shards: shards.iter().map(|options| (options.shard, options.dir.clone())).collect(),
         options: ShardOptions { series_limit: Arc::default(), replay_memory: memory.clone(), ..first },
         scratch: scratch.clone(),

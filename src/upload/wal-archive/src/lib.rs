@@ -6,6 +6,7 @@
 pub mod archive_object;
 pub mod archive_state;
 pub mod archiver;
+pub mod copied_archive;
 pub mod coverage_file;
 pub mod decisions;
 pub mod file_key;

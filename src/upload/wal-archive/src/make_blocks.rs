@@ -19,7 +19,7 @@ use koios_deletion::deletions::missed_by_wal;
 use koios_model::{BlockId, Labels};
 use koios_node_storage::wal_blocks::WalBlocks;
 use koios_node_storage::{StorageError, objects};
-use koios_objstore::block_transfer;
+use koios_objstore::{Bucket, block_transfer};
 use koios_placement::wal_recovery::{RecoveryCommit, WalId};
 use koios_store::block_import::publish::{
     BlockOrigin, PublishOutcome, commit_block, discard_upload, write_meta,
@@ -73,6 +73,37 @@ async fn side_by_side<T, E>(requests: Vec<impl Future<Output = Result<T, E>>>) -
     Ok(())
 }
 
+/// Restores the files in `dir`. The second value names the first object that cannot be used.
+pub(crate) async fn restore_files(
+    bucket: &Bucket,
+    log: &WalId,
+    numbers: &[u64],
+    dir: PathBuf,
+) -> Result<(RestoredWal, Option<String>), StorageError> {
+    let mut bad_object = None;
+    let mut restorer = spawn_blocking(move || ArchiveRestorer::new(&dir)).await??;
+    let keys = Vec::from_iter(numbers.iter().map(|number| log.segment_key(*number)));
+    let mut ahead =
+        stream::iter(Vec::from_iter(keys.iter().map(|key| bucket.get(key)))).buffered(REQUESTS_AT_ONCE);
+    for key in &keys {
+        let mut first = ahead.next().await;
+        for read in 1..=READS {
+            // An object that is listed and not found is an error too: the next attempt has a new listing.
+            let object = if let Some(object) = first.take() { object? } else { bucket.get(key).await? };
+            let restored;
+            (restored, restorer) =
+                spawn_blocking(move || (restorer.restore_object(&object), restorer)).await?;
+            match restored {
+                Ok(()) => break,
+                Err(StorageError::Data(_)) if read < READS => {}
+                Err(StorageError::Data(why)) => drop(bad_object.get_or_insert(format!("{key}: {why}"))),
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+    Ok((spawn_blocking(move || restorer.finish()).await??, bad_object))
+}
+
 impl WalRecovery {
     /// Temporary directory for restored files. Its content may be deleted at any time.
     fn scratch(&self) -> PathBuf {
@@ -105,9 +136,9 @@ impl WalRecovery {
         let bucket = &self.storage.bucket;
         // Also those that a node behind a partition has written since the decision, because all are deleted.
         let objects = decisions::list_wal_objects(bucket, log).await?;
-        let (wal, bad_object) = self.restore(log, &objects.numbers).await?;
+        let (wal, bad_object) = restore_files(bucket, log, &objects.numbers, self.scratch()).await?;
         // The dead node did not hear of the last ones.
-        let deletions = missed_by_wal(&self.storage).await?;
+        let deletions = missed_by_wal(bucket, self.storage.own_blocks()).await?;
         let times = |all: &[HeadDeletion]| BTreeSet::from_iter(all.iter().map(|d| d.arrived_until_ms));
         let applied = times(&deletions);
         let (made, bad_file) = self.cut_blocks(log, &wal, deletions).await?;
@@ -124,7 +155,7 @@ impl WalRecovery {
             .await?;
         // A deletion on this node has either been written to the bucket, or it waits and finds the blocks.
         let _no_deletion = self.storage.cutting.lock().await;
-        if !times(&missed_by_wal(&self.storage).await?).is_subset(&applied) {
+        if !times(&missed_by_wal(bucket, self.storage.own_blocks()).await?).is_subset(&applied) {
             return Err("series were deleted meanwhile".into());
         }
         side_by_side(made.iter().map(|block| self.commit(block)).collect()).await?;
@@ -154,37 +185,6 @@ impl WalRecovery {
         })
     }
 
-    /// Restores the files. The second value names the first object that cannot be used.
-    async fn restore(
-        &self,
-        log: &WalId,
-        numbers: &[u64],
-    ) -> Result<(RestoredWal, Option<String>), StorageError> {
-        let (dir, mut bad_object) = (self.scratch(), None);
-        let mut restorer = spawn_blocking(move || ArchiveRestorer::new(&dir)).await??;
-        let bucket = &self.storage.bucket;
-        let keys = Vec::from_iter(numbers.iter().map(|number| log.segment_key(*number)));
-        let mut ahead =
-            stream::iter(Vec::from_iter(keys.iter().map(|key| bucket.get(key)))).buffered(REQUESTS_AT_ONCE);
-        for key in &keys {
-            let mut first = ahead.next().await;
-            for read in 1..=READS {
-                // An object that is listed and not found is an error too: the next attempt has a new listing.
-                let object = if let Some(object) = first.take() { object? } else { bucket.get(key).await? };
-                let restored;
-                (restored, restorer) =
-                    spawn_blocking(move || (restorer.restore_object(&object), restorer)).await?;
-                match restored {
-                    Ok(()) => break,
-                    Err(StorageError::Data(_)) if read < READS => {}
-                    Err(StorageError::Data(why)) => drop(bad_object.get_or_insert(format!("{key}: {why}"))),
-                    Err(failure) => return Err(failure),
-                }
-            }
-        }
-        Ok((spawn_blocking(move || restorer.finish()).await??, bad_object))
-    }
-
     /// Writes the blocks. The second value names the first part of a file whose samples could not be read.
     async fn cut_blocks(
         &self,
@@ -196,7 +196,8 @@ impl WalRecovery {
         let (storage, now_ns) = (self.storage.clone(), self.storage.clock.mono_ns());
         let wal = WalBlocks {
             attempt: format!("{}\n{}\n{}\n{now_ns}", log.folder(), storage.node, self.generation),
-            storage,
+            clock: storage.clock.clone(),
+            storage: Some(storage),
             shards: wal.shards.clone(),
             options: self.shard.clone(),
             scratch: self.scratch().join("cut"),

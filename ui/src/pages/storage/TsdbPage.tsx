@@ -108,7 +108,8 @@ function DeleteSeries() {
     <>
       <p>
         This deletes the samples of these series from {start === undefined ? "the first" : <Time at={start} />} to{" "}
-        {end === undefined ? "the last" : <Time at={end} />} in the whole cluster. It cannot be undone.
+        {end === undefined ? "the last" : <Time at={end} />} in the whole cluster. For a day,{" "}
+        <code>koios cluster undo</code> brings them back.
       </p>
       <DataTable
         label="Series"
@@ -166,7 +167,7 @@ export function TsdbPage() {
           <DeleteSeries />
         ) : (
           <p>
-            Start all nodes with <code>--web.enable-admin-api</code> to allow this.
+            Start this node with <code>--web.enable-admin-api</code> to allow this.
           </p>
         )}
       </Disclosure>

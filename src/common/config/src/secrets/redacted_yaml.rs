@@ -8,6 +8,7 @@ use koios_model::duration::format_duration;
 
 use crate::config_file::Config;
 use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
+use crate::scrape::ScrapeConfig;
 use crate::secrets::secret::{Secret, mask_url};
 use crate::secrets::sent_values::mask_entries;
 use crate::yaml_writer::{entry, is_word, map_text, scalar};
@@ -23,24 +24,50 @@ pub(crate) fn render(root: &YamlNode, config: &Config, secrets: &[YamlSpan]) -> 
     for e in &mut tree {
         match (e.key.as_str(), &mut e.value.kind) {
             ("global", kind) => global(kind, config),
-            ("scrape_configs", YamlKind::Seq(jobs)) => {
-                for (node, job) in jobs.iter_mut().zip(&config.scrape_configs) {
-                    if let YamlKind::Map(fields) = &mut node.kind {
-                        default(fields, "honor_timestamps", job.honor_timestamps.to_string());
-                        default(fields, "scrape_interval", format_duration(job.scrape_interval_ms));
-                        default(fields, "scrape_timeout", format_duration(job.scrape_timeout_ms));
-                        default(fields, "metrics_path", job.metrics_path.clone());
-                        default(fields, "scheme", job.scheme.as_str().to_owned());
-                        default(fields, "enable_compression", job.enable_compression.to_string());
-                        default(fields, "follow_redirects", job.http.follow_redirects.to_string());
-                        default(fields, "enable_http2", job.http.enable_http2.to_string());
-                    }
-                }
-            }
+            ("scrape_configs", YamlKind::Seq(nodes)) => job_defaults(nodes, &config.scrape_configs),
             _ => {}
         }
     }
     map_text(&tree)
+}
+
+/// Renders the jobs of an included file as the items of a list.
+pub(crate) fn render_jobs(root: &YamlNode, jobs: &[ScrapeConfig], secrets: &[YamlSpan]) -> String {
+    let mut tree = root.entries().to_vec();
+    mask(&mut tree, secrets);
+    mask_entries(&mut tree, false);
+    let [YamlEntry { value: YamlNode { kind: YamlKind::Seq(nodes), .. }, .. }] = &mut tree[..] else {
+        return String::new();
+    };
+    job_defaults(nodes, jobs);
+    map_text(&tree).split_once('\n').map(|(_, items)| items.to_owned()).unwrap_or_default()
+}
+
+/// Adds a result of `render_jobs` to one of `render`. The items of a list at the top are not indented.
+pub(crate) fn with_jobs(config: &str, items: &str) -> String {
+    if items.is_empty() {
+        return config.to_owned();
+    }
+    let lines = Vec::from_iter(config.split_inclusive('\n'));
+    let start = lines.iter().position(|line| line.starts_with("scrape_configs:")).unwrap_or(lines.len());
+    let after = lines.get(start + 1..).unwrap_or_default();
+    let (own, rest) = after.split_at(after.iter().take_while(|line| line.starts_with(['-', ' '])).count());
+    [&lines[..start], &["scrape_configs:\n"], own, &[items], rest].concat().concat()
+}
+
+fn job_defaults(nodes: &mut [YamlNode], jobs: &[ScrapeConfig]) {
+    for (node, job) in nodes.iter_mut().zip(jobs) {
+        if let YamlKind::Map(fields) = &mut node.kind {
+            default(fields, "honor_timestamps", job.honor_timestamps.to_string());
+            default(fields, "scrape_interval", format_duration(job.scrape_interval_ms));
+            default(fields, "scrape_timeout", format_duration(job.scrape_timeout_ms));
+            default(fields, "metrics_path", job.metrics_path.clone());
+            default(fields, "scheme", job.scheme.as_str().to_owned());
+            default(fields, "enable_compression", job.enable_compression.to_string());
+            default(fields, "follow_redirects", job.http.follow_redirects.to_string());
+            default(fields, "enable_http2", job.http.enable_http2.to_string());
+        }
+    }
 }
 
 fn global(kind: &mut YamlKind, config: &Config) {

@@ -109,6 +109,9 @@ impl<B: CompactionBackend> GroupWorker<B> {
         let replaced = !ordered && self.is_replaced(&meta).await?;
         match cleanup::marked_block_action(files, ordered, replaced) {
             MarkedBlockAction::Delete => {
+                if let Some(removed) = self.backend.removed().filter(|_| files.meta && files.complete) {
+                    removed.copy_before_deletion(block).await?;
+                }
                 self.backend.check()?;
                 match self.backend.own_bucket() {
                     Some(local) => local.retire(&[block]).await?,

@@ -66,8 +66,7 @@ impl Labeller {
         if !scheme.metric_ok(name) || !labels.iter().take(checked).all(|(n, _)| scheme.label_ok(n)) {
             return Err(format!("invalid metric name or label names: {labels}").into());
         }
-        check_limits(&labels, &settings.limits)
-            .map_err(|cause| super::ScrapeLimit::Labels.exceeded(cause))?;
+        check_limits(&labels, &settings.limits)?;
         Ok(Some(labels))
     }
 }
@@ -95,7 +94,15 @@ fn add_target<'a>(labels: &mut ExposedLabels<'a>, target: &'a Labels, honor: boo
     }
 }
 
-fn check_limits(labels: &Labels, limits: &ScrapeLimits) -> Result<(), String> {
+/// Checks the labels of a series against the limits of its job.
+///
+/// # Errors
+/// Why its scrape fails.
+pub fn check_limits(labels: &Labels, limits: &ScrapeLimits) -> Result<(), ScrapeFailure> {
+    exceeded_limit(labels, limits).map_err(|cause| super::ScrapeLimit::Labels.exceeded(cause))
+}
+
+fn exceeded_limit(labels: &Labels, limits: &ScrapeLimits) -> Result<(), String> {
     let short = |text: &str| text.chars().take(50).collect::<String>();
     let metric = || short(labels.metric_name());
     if limits.labels > 0 && labels.len() as u64 > limits.labels {

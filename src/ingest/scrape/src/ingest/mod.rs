@@ -32,6 +32,7 @@ use koios_model::metadata::REPORT_SERIES;
 use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative};
 
 use exemplars::ScrapedExemplars;
+pub use labels::check_limits;
 use labels::{FamilyUnit, Labeller};
 pub use metadata::{FamilyTable, SharedFamilies};
 use new_series::NewSeries;

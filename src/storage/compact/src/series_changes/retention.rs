@@ -117,12 +117,17 @@ impl RetentionPlan {
     pub fn keeps_more_than(self: &Arc<Self>, next: &Arc<Self>, meta: &BlockMeta, now_ms: i64) -> bool {
         let expiry = |plan| BlockExpiry::new(std::slice::from_ref(plan), meta, level_of(meta), now_ms).series;
         let (Some(own), Some(next)) = (expiry(self), expiry(next)) else { return expiry(next).is_some() };
-        let pairs = || own.0.iter().flatten().zip(next.0.iter().flatten());
-        if pairs().all(|(own, next)| own.0 == next.0) {
-            pairs().any(|(own, next)| own.1 < next.1)
-        } else {
-            own.earliest() < next.latest()
+        if own.0.len() != next.0.len() {
+            return own.earliest() < next.latest();
         }
+        // A series gets the first rule that matches, so some pairs of rules never apply to one series.
+        let is_among = |rules: &[(Vec<Matcher>, i64)], set| rules.iter().any(|(earlier, _)| earlier == set);
+        own.0.iter().zip(&next.0).any(|(own, next)| {
+            let mut pairs = (0..own.len()).flat_map(|a| (0..next.len()).map(move |b| (a, b)));
+            pairs.any(|(a, b)| {
+                own[a].1 < next[b].1 && !is_among(&next[..b], &own[a].0) && !is_among(&own[..a], &next[b].0)
+            })
+        })
     }
 
     /// The external labels with which the rules see the stored series of a block. If those of the cluster have changed, a

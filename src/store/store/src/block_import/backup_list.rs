@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use koios_block::BlockMeta;
+use koios_compact::series_holdings::{Lacking, SeriesBatch};
 use serde::{Deserialize, Serialize};
 
 use crate::block_visibility::TOMBSTONES;
@@ -42,13 +44,52 @@ pub struct BackupList {
     pub external_labels: BTreeMap<String, String>,
     /// One sentence for each part that is not in the list.
     pub missing: Vec<String>,
+    /// The identity of the cluster; empty if it has none. `None` unless `missing` has all that queries would miss.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// The deletions and rewrites that hold, by their ids.
+    #[serde(default)]
+    pub changes: BTreeMap<String, IntendedChange>,
+}
+
+/// Samples that a user has taken from their series.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct IntendedChange {
+    /// One must match.
+    pub selectors: Vec<String>,
+    /// First and last time, milliseconds.
+    pub range: (i64, i64),
+    /// A rewrite goes on after its request, and a deletion does not.
+    pub is_rewrite: bool,
 }
 
 /// What a restore has to know of the cluster.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RestoreTarget {
-    /// Changes when blocks that were sent earlier may be gone.
-    pub storage: String,
+    /// The node that takes the blocks, whichever gets the requests.
+    pub node: String,
     /// Ids of the rewrites in force. Restored series keep their labels.
     pub rewrites: BTreeSet<String>,
+}
+
+/// Asks a cluster which samples of a block it lacks.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CompareRequest {
+    /// Says whose samples they are, and their resolution.
+    pub block: BlockMeta,
+    /// The first request for a block has none.
+    pub batch: Option<SeriesBatch>,
+}
+
+/// The answer of a cluster, or of a part of it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct CompareResponse {
+    /// For each series of the batch.
+    pub lacking: Vec<Lacking>,
+    /// Whether it has any such samples in the time of the block.
+    pub has_time: bool,
+    /// Whether the retention keeps nothing of the block.
+    pub has_expired: bool,
+    /// Whether it does not keep all of it.
+    pub is_expiring: bool,
 }

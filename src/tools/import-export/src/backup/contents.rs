@@ -1,7 +1,7 @@
 //! The blocks of one backup, and which of them a restore needs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -10,20 +10,35 @@ use koios_compact::Extraction;
 use koios_compact::series_changes::{AppliedChanges, selectors_in_block};
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, SystemClock};
-use koios_objstore::BucketConfig;
 use koios_objstore::block_transfer::{META, fetch_block};
+use koios_objstore::{Bucket, BucketConfig};
 use koios_store::{Catalogue, CatalogueView, VisibilityDelays};
 use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT};
 
+use super::cluster::damaged;
 use super::destination::{Destination, Manifest, REQUESTS_AT_ONCE};
 use crate::{Result, Selection, TransferError};
 
-pub(super) struct Contents {
+/// What a backup, a copy of a bucket or a snapshot has.
+pub struct Contents {
     destination: Destination,
-    /// Of a copy of a bucket or a snapshot, it has only `missing`.
-    pub manifest: Manifest,
+    /// Of a copy of a bucket or a snapshot, it has only `missing` and `rules`.
+    pub(super) manifest: Manifest,
     /// Oldest first.
-    pub blocks: Vec<Arc<BlockMeta>>,
+    pub(super) blocks: Vec<Arc<BlockMeta>>,
+    /// The directories of those that are not blocks of the place.
+    added: BTreeMap<BlockId, PathBuf>,
+}
+
+/// What a copy of a bucket or a snapshot has beside its blocks.
+#[derive(Debug, Default)]
+pub struct Additions {
+    /// The directories of further blocks.
+    pub blocks: Vec<PathBuf>,
+    /// As `Manifest::rules`.
+    pub rules: serde_json::Value,
+    /// One sentence for each part that cannot be restored.
+    pub missing: Vec<String>,
 }
 
 /// The tenant whose series a block has.
@@ -36,43 +51,33 @@ pub(super) fn tenant_of(meta: &BlockMeta) -> &str {
 
 impl Contents {
     /// Reads the last backup that is not later than `until_ms`.
+    ///
+    /// # Errors
+    /// When the place cannot be read, or has no such backup.
     pub async fn read(place: &BucketConfig, until_ms: Option<i64>) -> Result<Self> {
         let destination = Destination::open_existing(place).await?;
-        let (mut manifest, view) = if destination.has_manifests {
-            let Some(time_ms) = chosen_time(&destination.times().await?, until_ms) else {
-                let before = until_ms.map(|ms| format!(" of {} or earlier", rfc3339(ms))).unwrap_or_default();
-                return Err(TransferError::input(
-                    place.location(),
-                    format!("it has no finished backup{before}"),
-                ));
-            };
-            let manifest = destination.manifest(time_ms).await?;
-            let view = Self::metas(&destination, &manifest).await?;
-            (manifest, view)
-        } else {
+        if !destination.has_manifests {
             let delays = VisibilityDelays { ignore_deletion_marks_ms: i64::MAX, consistency_delay_ms: 0 };
             let mut catalogue = Catalogue::new(destination.bucket.clone(), SystemClock::shared(), delays);
             let view =
                 catalogue.refresh().await.map_err(|why| TransferError::input(place.location(), why))?;
-            if view.blocks().is_empty() {
-                return Err(TransferError::input(place.location(), "it has neither backups nor blocks"));
-            }
-            (Manifest::default(), view)
+            return Ok(Self::of_view(destination, Manifest::default(), &view));
+        }
+        let Some(time_ms) = chosen_time(&destination.times().await?, until_ms) else {
+            let before = until_ms.map(|ms| format!(" of {} or earlier", rfc3339(ms))).unwrap_or_default();
+            return Err(TransferError::input(place.location(), format!("it has no finished backup{before}")));
         };
-        manifest.missing.extend(
-            view.damaged_blocks().iter().map(|(id, why)| format!("block {id} cannot be read: {why}")),
-        );
-        let mut blocks = finest(Vec::from_iter(view.active_blocks().cloned()));
-        blocks.sort_by_key(|meta| (meta.min_time, meta.ulid));
-        Ok(Self { destination, manifest, blocks })
+        let manifest = destination.manifest(time_ms).await?;
+        Self::of_backup(destination, manifest).await
     }
 
-    async fn metas(destination: &Destination, manifest: &Manifest) -> Result<Arc<CatalogueView>> {
+    pub(super) async fn of_backup(destination: Destination, manifest: Manifest) -> Result<Self> {
         let mut metas = BTreeMap::new();
         let mut damaged = BTreeMap::new();
         let ids = Vec::from_iter(manifest.blocks.keys().filter_map(|id| id.parse::<BlockId>().ok()));
+        let bucket = &destination.bucket.clone();
         let mut reads = stream::iter(ids)
-            .map(|id| async move { (id, destination.bucket.find(&format!("{id}/{META}")).await) })
+            .map(|id| async move { (id, bucket.find(&format!("{id}/{META}")).await) })
             .buffer_unordered(REQUESTS_AT_ONCE);
         while let Some((id, read)) = reads.next().await {
             let found = read?.ok_or("it is missing".to_owned());
@@ -81,11 +86,56 @@ impl Contents {
                 Err(why) => _ = damaged.insert(id, why),
             }
         }
-        Ok(Arc::new(CatalogueView::new(metas, damaged)))
+        Ok(Self::of_view(destination, manifest, &CatalogueView::new(metas, damaged)))
+    }
+
+    fn of_view(destination: Destination, mut manifest: Manifest, view: &CatalogueView) -> Self {
+        manifest.missing.extend(
+            view.damaged_blocks().iter().map(|(id, why)| format!("block {id} cannot be read: {why}")),
+        );
+        let blocks = finest(view.active_blocks().cloned().collect());
+        Self { destination, manifest, blocks, added: BTreeMap::new() }
+    }
+
+    /// The place, if it is a copy of a bucket or a snapshot.
+    pub fn copied_bucket(&self) -> Option<&Bucket> {
+        (!self.destination.has_manifests).then_some(&self.destination.bucket)
+    }
+
+    /// Adds what such a place has beside its blocks.
+    ///
+    /// # Errors
+    /// When it has nothing at all.
+    pub fn add(&mut self, additions: Additions) -> Result {
+        self.manifest.missing.extend(additions.missing);
+        self.manifest.rules = additions.rules;
+        for dir in additions.blocks {
+            match BlockMeta::read(&dir) {
+                Ok(meta) => {
+                    self.added.insert(meta.ulid, dir);
+                    self.blocks.push(meta.into());
+                }
+                Err(why) => self.manifest.missing.push(why.to_string()),
+            }
+        }
+        self.blocks = finest(std::mem::take(&mut self.blocks));
+        if self.blocks.is_empty() && self.manifest.rules.is_null() && self.manifest.missing.is_empty() {
+            return Err(TransferError::input(
+                self.destination.bucket.name(),
+                "it has neither backups nor blocks",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The time of the last backup of another cluster in the same place, milliseconds.
+    pub(super) async fn last_of_other_cluster(&self) -> Option<i64> {
+        let all = self.destination.manifests().await.ok()?;
+        all.iter().rfind(|other| !other.has_cluster_of(&self.manifest)).map(|other| other.time_ms)
     }
 
     /// Leaves out the blocks of other times and tenants.
-    pub fn narrow(&mut self, selection: &Selection, tenant: Option<&str>) -> Result {
+    pub(super) fn narrow(&mut self, selection: &Selection, tenant: Option<&str>) -> Result {
         let tenants = BTreeSet::from_iter(self.blocks.iter().map(|meta| tenant_of(meta)));
         if tenant.is_some_and(|name| !tenants.contains(name)) {
             let why =
@@ -98,38 +148,30 @@ impl Contents {
         Ok(())
     }
 
-    /// Writes the selected samples of a block as a new block below `parent`, and verifies it. `None` if it has none.
+    /// Opens a block with its tombstones. One of an object store is fetched into `scratch`.
     ///
     /// # Errors
     /// `TransferError::Block` if only this block is at fault.
-    pub async fn extract(
-        &self,
-        meta: &BlockMeta,
-        all: &Extraction,
-        parent: &Path,
-    ) -> Result<Option<BlockMeta>> {
-        let bucket = &self.destination.bucket;
-        let id = meta.ulid;
-        let selectors = selectors_in_block(meta, &all.selectors);
-        if selectors.is_empty() {
-            return Ok(None);
-        }
-        let fetched = tempfile::tempdir_in(parent).map_err(TransferError::io(parent.display()))?;
-        let dir = match bucket.local_block_dir(id) {
+    pub(super) async fn open(&self, meta: &BlockMeta, scratch: &Path) -> Result<Block> {
+        let (bucket, id) = (&self.destination.bucket, meta.ulid);
+        let dir = match self.added.get(&id).cloned().or_else(|| bucket.local_block_dir(id)) {
             Some(dir) => dir,
-            None => fetch_block(bucket, fetched.path(), id).await?,
+            None => fetch_block(bucket, scratch, id).await?,
         };
-        let damaged = |why: &dyn std::fmt::Display| TransferError::Block { id, why: why.to_string() };
-        let mut block = Block::open(&dir).map_err(|why| damaged(&why))?;
+        let mut block = Block::open(&dir).map_err(damaged(id))?;
         if let Some(Some(name)) = self.manifest.blocks.get(&id.to_string()) {
-            let bytes = bucket
-                .find(&format!("{id}/{name}"))
-                .await?
-                .ok_or_else(|| damaged(&"its tombstones are missing"))?;
-            block.set_tombstones(Tombstones::decode(&bytes).map_err(|why| damaged(&why))?);
+            let bytes = bucket.find(&format!("{id}/{name}")).await?;
+            let bytes = bytes.ok_or("its tombstones are missing").map_err(damaged(id))?;
+            block.set_tombstones(Tombstones::decode(&bytes).map_err(damaged(id))?);
         }
-        Extraction { selectors, ..all.clone() }.write(block, parent).map_err(|why| damaged(&why))
+        Ok(block)
     }
+}
+
+/// The part of a restore that concerns one block; `None` if its external labels rule it out.
+pub(super) fn extraction_of(meta: &BlockMeta, all: &Extraction) -> Option<Extraction> {
+    let selectors = selectors_in_block(meta, &all.selectors);
+    (!selectors.is_empty()).then(|| Extraction { selectors, ..all.clone() })
 }
 
 /// The last of the `times` up to `until_ms`. A whole second means all of that second, unless it is the time of a backup.
@@ -142,7 +184,7 @@ fn chosen_time(times: &BTreeSet<i64>, until_ms: Option<i64>) -> Option<i64> {
     times.range(..=last_ms).next_back().copied()
 }
 
-/// Leaves out the downsampled blocks that a cluster can make again from the others.
+/// Leaves out the downsampled blocks that a cluster can make again from the others, and sorts by time.
 fn finest(blocks: Vec<Arc<BlockMeta>>) -> Vec<Arc<BlockMeta>> {
     let mut resolutions = BTreeMap::new();
     for meta in blocks.iter().filter(|meta| AppliedChanges::of(meta).coarser_until.is_none()) {
@@ -157,7 +199,9 @@ fn finest(blocks: Vec<Arc<BlockMeta>>) -> Vec<Arc<BlockMeta>> {
         };
         !meta.compaction.sources.is_empty() && meta.compaction.sources.iter().all(is_finer)
     };
-    blocks.iter().filter(|meta| !has_finer(meta)).cloned().collect()
+    let mut finest = Vec::from_iter(blocks.iter().filter(|meta| !has_finer(meta)).cloned());
+    finest.sort_by_key(|meta| (meta.min_time, meta.ulid));
+    finest
 }
 
 #[cfg(test)]

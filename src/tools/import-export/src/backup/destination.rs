@@ -10,6 +10,8 @@ use koios_model::{BlockId, SystemClock};
 use koios_objstore::block_transfer::{META, delete_block};
 use koios_objstore::bucket::KOIOS_FOLDER;
 use koios_objstore::{Bucket, BucketAccess, BucketConfig, ConnectOptions, Provider};
+use koios_store::block_import::backup_list::IntendedChange;
+use koios_store::block_visibility::TOMBSTONES;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -23,7 +25,7 @@ pub(super) const REQUESTS_AT_ONCE: usize = 16;
 const UNNAMED_KEPT_MS: i64 = 86_400_000;
 
 /// One backup.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
     /// It has what the cluster had stored at this time, milliseconds.
     pub time_ms: i64,
@@ -37,11 +39,52 @@ pub struct Manifest {
     pub external_labels: BTreeMap<String, String>,
     /// One sentence for each part of the cluster's data that it lacks.
     pub missing: Vec<String>,
+    /// The identity of the cluster; empty if it is not known.
+    #[serde(default)]
+    pub cluster: String,
+    /// The deletions and rewrites that held, by their ids.
+    #[serde(default)]
+    pub changes: BTreeMap<String, IntendedChange>,
+    /// By ULID: when the blocks of this backup and of earlier ones were last found sound.
+    #[serde(default)]
+    pub checks: BTreeMap<String, BlockCheck>,
 }
 
-/// The size of each file of each block, by ULID and path.
-pub(super) type StoredFiles = BTreeMap<String, BTreeMap<String, u64>>;
+impl Manifest {
+    /// Whether one cluster has made both. Without an identity, the external labels tell.
+    pub fn has_cluster_of(&self, other: &Self) -> bool {
+        if self.cluster.is_empty() || other.cluster.is_empty() {
+            self.external_labels == other.external_labels
+        } else {
+            self.cluster == other.cluster
+        }
+    }
+}
 
+/// A block that was written or read back.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct BlockCheck {
+    /// When, milliseconds.
+    pub time_ms: i64,
+    /// The last change of its files at that time, milliseconds by the clock of the store.
+    pub changed_ms: i64,
+    /// Of its `meta.json`, which has no checksum of its own.
+    pub meta_digest: u64,
+}
+
+/// The files of a block in the place.
+#[derive(Debug, Default)]
+pub(super) struct StoredBlock {
+    /// Their sizes, by their paths in the block.
+    pub sizes: BTreeMap<String, u64>,
+    /// The last change of one that is not tombstones, milliseconds by the clock of the store.
+    pub changed_ms: i64,
+}
+
+/// By ULID.
+pub(super) type StoredFiles = BTreeMap<String, StoredBlock>;
+
+#[derive(Clone)]
 pub(super) struct Destination {
     pub bucket: Bucket,
     /// False for a copy of a bucket, or a snapshot.
@@ -117,6 +160,12 @@ impl Destination {
         serde_json::from_slice(&self.bucket.get(&path).await?).map_err(damaged)
     }
 
+    /// Oldest first.
+    pub async fn manifests(&self) -> Result<Vec<Manifest>> {
+        let reads = stream::iter(self.times().await?).map(|time_ms| self.manifest(time_ms));
+        reads.buffered(REQUESTS_AT_ONCE).try_collect().await
+    }
+
     pub async fn publish(&self, manifest: &Manifest) -> Result {
         Ok(self
             .bucket
@@ -126,9 +175,13 @@ impl Destination {
 
     pub async fn files(&self) -> Result<StoredFiles> {
         let mut blocks = StoredFiles::new();
-        for (path, bytes) in self.bucket.list("").await? {
+        for (path, bytes, changed_ms) in self.bucket.objects("").await? {
             if let Some((id, file)) = path.split_once('/').filter(|(id, _)| id.parse::<BlockId>().is_ok()) {
-                blocks.entry(id.to_owned()).or_default().insert(file.to_owned(), bytes);
+                let block = blocks.entry(id.to_owned()).or_default();
+                block.sizes.insert(file.to_owned(), bytes);
+                if !file.starts_with(TOMBSTONES) {
+                    block.changed_ms = block.changed_ms.max(changed_ms);
+                }
             }
         }
         Ok(blocks)
@@ -142,17 +195,14 @@ impl Destination {
         Ok(name)
     }
 
-    /// Deletes all but the last `keep` backups, and the blocks that only they had. Returns their number.
-    pub async fn prune(&self, keep: usize) -> Result<usize> {
-        let times = Vec::from_iter(self.times().await?);
-        let (old, kept) = times.split_at(times.len().saturating_sub(keep));
-        let mut needed = BTreeSet::new();
-        for time_ms in kept {
-            needed.extend(self.manifest(*time_ms).await?.blocks.into_keys());
+    /// Deletes the backups of these times, and the blocks that no other has.
+    pub async fn remove(&self, times: &BTreeSet<i64>) -> Result {
+        let (mut needed, mut released) = (BTreeSet::new(), BTreeSet::new());
+        for manifest in self.manifests().await? {
+            let ids = if times.contains(&manifest.time_ms) { &mut released } else { &mut needed };
+            ids.extend(manifest.blocks.into_keys());
         }
-        let mut released = BTreeSet::new();
-        for time_ms in old {
-            released.extend(self.manifest(*time_ms).await?.blocks.into_keys());
+        for time_ms in times {
             self.bucket.delete(&manifest_path(*time_ms)).await?;
         }
         // A backup that runs beside this one may need a block that no manifest names yet.
@@ -168,16 +218,16 @@ impl Destination {
         unnamed.retain(|_, is_settled| *is_settled);
         let deletions = Vec::from_iter(unnamed.into_keys().map(|id| delete_block(&self.bucket, id)));
         stream::iter(deletions).buffer_unordered(REQUESTS_AT_ONCE).try_collect::<()>().await?;
-        Ok(old.len())
+        Ok(())
     }
 }
 
 /// Whether the files of a backup are those that a node has listed. `meta.json` is uploaded last, and may be worded anew.
-pub(super) fn is_stored(stored: Option<&BTreeMap<String, u64>>, listed: &BTreeMap<String, u64>) -> bool {
+pub(super) fn is_stored(stored: Option<&StoredBlock>, listed: &BTreeMap<String, u64>) -> bool {
     let mut data =
         listed.iter().filter(|(file, _)| *file == "index" || file.starts_with("chunks/")).peekable();
     data.peek().is_some()
         && stored.is_some_and(|stored| {
-            stored.contains_key(META) && data.all(|(file, bytes)| stored.get(file) == Some(bytes))
+            stored.sizes.contains_key(META) && data.all(|(file, bytes)| stored.sizes.get(file) == Some(bytes))
         })
 }

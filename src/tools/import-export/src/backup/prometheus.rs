@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use koios_block::{Block, BlockEntry, BlockMeta, link_block_as};
+use koios_block::{Block, BlockEntry, BlockMeta, BlockMetaExtras, BlockWriter, link_block_as};
 use koios_compact::{Extraction, MergeOptions, merge_blocks};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
+use koios_tenant::{DEFAULT_TENANT, STORED_LABEL};
 
-use super::contents::{Contents, tenant_of};
+use super::cluster::damaged;
+use super::contents::{Contents, extraction_of, tenant_of};
 use super::restore::RestoreSummary;
 use crate::{Reporter, Result, TransferError};
 
@@ -38,9 +40,8 @@ pub(super) async fn write(
         let failed = |why: &dyn std::fmt::Display| TransferError::input(dir.display(), why);
         let mut sources = Vec::new();
         for meta in group {
-            if let Some(part) = summary.unless_skipped(contents.extract(meta, extraction, &scratch).await)? {
-                sources.push(Block::open(&scratch.join(part.ulid.to_string())).map_err(|why| failed(&why))?);
-            }
+            let extracted = extract(contents, meta, extraction, &scratch).await;
+            sources.extend(summary.unless_skipped(extracted)?);
         }
         let options = MergeOptions::new(&scratch, id, &|| false);
         let options = MergeOptions { labels: Some([].into()), index_bytes_max: INDEX_BYTES_MAX, ..options };
@@ -61,6 +62,34 @@ pub(super) async fn write(
     }
     let _ = std::fs::remove_dir_all(&scratch);
     Ok(())
+}
+
+/// Writes the selected samples of a block below `parent`, without the label of their tenant.
+async fn extract(
+    contents: &Contents,
+    meta: &BlockMeta,
+    all: &Extraction,
+    parent: &Path,
+) -> Result<Option<Block>> {
+    let Some(extraction) = extraction_of(meta, all) else { return Ok(None) };
+    let fetched = tempfile::tempdir_in(parent).map_err(TransferError::io(parent.display()))?;
+    let (source, has_tenant) =
+        (contents.open(meta, fetched.path()).await?, tenant_of(meta) != DEFAULT_TENANT);
+    let dir = if has_tenant { fetched.path() } else { parent };
+    let Some(made) = extraction.write(source, dir).map_err(damaged(meta.ulid))? else { return Ok(None) };
+    let open = |parent: &Path| Block::open(&parent.join(made.ulid.to_string()));
+    let without_tenant = || {
+        let (block, mut writer) = (open(dir)?, BlockWriter::create(parent, made.ulid)?);
+        // All series have that label and a name, which follows it, so their order stays.
+        for number in block.index().all_series()? {
+            let (labels, chunks) = block.series_chunks(number)?;
+            writer.add_series(&labels.without(&[STORED_LABEL]), &chunks)?;
+        }
+        let extras = BlockMetaExtras { thanos: made.thanos.clone(), ..BlockMetaExtras::default() };
+        writer.finish(made.min_time, made.max_time, extras).and_then(|_| open(parent))
+    };
+    let block = if has_tenant { without_tenant() } else { open(parent) };
+    block.map(Some).map_err(|why| TransferError::input(parent.display(), why))
 }
 
 /// Prometheus knows no tenants, no external labels in blocks, and no downsampling.

@@ -1,25 +1,25 @@
-//! `koios restore`: sends the chosen samples of a backup to a node, as new blocks. Nothing in the cluster is removed.
+//! `koios restore`: compares the chosen samples of a backup with a cluster, and sends those that it lacks as new blocks.
+//!
+//! Nothing in the cluster is removed, and nothing is remembered between two runs.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use koios_block::BlockMeta;
+use koios_block::{Block, BlockMeta};
 use koios_compact::Extraction;
+use koios_compact::series_holdings::BlockComparison;
 use koios_model::timestamp::rfc3339;
-use koios_model::{BlockId, TimeRange};
-use koios_objstore::BucketConfig;
+use koios_model::{BlockId, SystemClock, TimeRange};
 use koios_objstore::block_transfer::block_files;
-use koios_store::block_import::backup_list::{PIECE_BYTES, RESTORE_PATH, RestoreTarget};
-use reqwest::Method;
+use koios_store::block_import::backup_list::{CompareRequest, PIECE_BYTES, RESTORE_PATH, RestoreTarget};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::contents::Contents;
-use crate::checkpoint::Checkpoint;
+use super::cluster::{Cluster, HttpCluster, compare_next, damaged};
+use super::contents::{Contents, extraction_of};
 use crate::import::wait_for_copies;
-use crate::server::{Server, retrying};
-use crate::{Fault, Reporter, Result, Selection, ServerAddress, TransferError};
+use crate::{Reporter, Result, Selection, ServerAddress, TransferError};
 
 /// Where a restore puts the samples.
 pub enum RestoreTo {
@@ -31,10 +31,8 @@ pub enum RestoreTo {
 
 /// What `koios restore` is asked to do.
 pub struct Restore {
-    /// The place of the backups, a copy of a bucket, or a snapshot.
-    pub place: BucketConfig,
-    /// The last backup that is not later than this time is used, milliseconds.
-    pub until_ms: Option<i64>,
+    /// The source.
+    pub contents: Contents,
     /// Which series and times.
     pub selection: Selection,
     /// Only this tenant.
@@ -48,8 +46,10 @@ pub struct Restore {
 pub struct RestoreSummary {
     /// The time of the backup, milliseconds. `None` for a copy of a bucket or a snapshot.
     pub time_ms: Option<i64>,
-    /// Number of blocks, with those of an interrupted run.
+    /// Number of blocks that were written.
     pub blocks: usize,
+    /// Number of blocks whose selected samples the cluster had already.
+    pub held_blocks: usize,
     /// Number of rule groups that the cluster had lacked.
     pub rule_groups: u64,
     /// One sentence for each part that was not restored.
@@ -75,9 +75,8 @@ impl Restore {
     /// # Errors
     /// See `TransferError`. The same call goes on where this one has stopped.
     pub async fn run(self, reporter: &dyn Reporter) -> Result<RestoreSummary> {
-        let Self { place, until_ms, selection, tenant, to } = self;
+        let Self { mut contents, selection, tenant, to } = self;
         selection.check()?;
-        let mut contents = Contents::read(&place, until_ms).await?;
         contents.narrow(&selection, tenant.as_deref())?;
         let time_ms = contents.manifest.time_ms;
         let mut summary = RestoreSummary {
@@ -90,10 +89,16 @@ impl Restore {
                 .collect(),
             ..RestoreSummary::default()
         };
+        if let Some(other_ms) = contents.last_of_other_cluster().await {
+            let last = rfc3339(other_ms);
+            reporter.note(&format!(
+                "this place also has backups of another cluster. For its last one, add --backup={last}"
+            ));
+        }
         let is_whole =
             selection.selectors.is_empty() && selection.range() == (i64::MIN, i64::MAX) && tenant.is_none();
         let extraction = Extraction {
-            origin: format!("{} {time_ms} {} {tenant:?}", place.full_place(), selection.identity()),
+            origin: format!("{time_ms} {} {tenant:?}", selection.identity()),
             range: selection.range(),
             selectors: if selection.selectors.is_empty() { vec![Vec::new()] } else { selection.selectors },
             rewrites: [].into(),
@@ -103,11 +108,15 @@ impl Restore {
                 super::prometheus::write(&contents, &extraction, &dir, &mut summary, reporter).await?;
             }
             RestoreTo::Cluster(address) => {
-                let node = Upload { server: Server::new(*address), reporter };
-                node.blocks(&contents, extraction, &mut summary).await?;
+                let cluster = HttpCluster::new(*address, reporter);
+                let RestoreTarget { node, rewrites } =
+                    cluster.post(RESTORE_PATH, &[("step", "begin".to_owned())], Default::default()).await?;
+                // The blocks of an earlier run may be there without some samples, so each run has its own ids.
+                let origin = format!("{} {}", SystemClock::shared().now_ms(), std::process::id());
+                let upload = Upload { cluster, node, contents: &contents };
+                upload.blocks(&Extraction { origin, rewrites, ..extraction }, &mut summary).await?;
                 if is_whole && contents.manifest.rules.is_object() {
-                    summary.rule_groups =
-                        node.post("rules", &contents.manifest.rules).await?.as_u64().unwrap_or(0);
+                    summary.rule_groups = upload.post("rules", &contents.manifest.rules).await?;
                 }
             }
         }
@@ -115,85 +124,106 @@ impl Restore {
     }
 }
 
+/// What has become of a block with selected samples.
+#[derive(PartialEq, Eq)]
+enum Outcome {
+    Sent,
+    Held,
+}
+
 struct Upload<'a> {
-    server: Server,
-    reporter: &'a dyn Reporter,
+    cluster: HttpCluster<'a>,
+    /// The node that takes the blocks.
+    node: String,
+    contents: &'a Contents,
 }
 
 impl Upload<'_> {
-    async fn blocks(
-        &self,
-        contents: &Contents,
-        extraction: Extraction,
-        summary: &mut RestoreSummary,
-    ) -> Result {
-        let target = self.post("begin", &Value::Null).await.map_err(super::needs_this_version)?;
-        let RestoreTarget { storage, rewrites } =
-            serde_json::from_value(target).map_err(|why| self.server.error(Fault::Permanent, why))?;
-        // A later restore of the same samples gets other ids, because these may have been deleted again.
-        let identity = format!("{} {storage} {}", self.server.address.shown(), extraction.origin);
-        let mut checkpoint =
-            Checkpoint::open(&identity, |key| Some(format!("koios-restore-{key}.json").into()));
-        checkpoint.save(self.reporter);
-        let extraction = Extraction { origin: checkpoint.state.job.clone(), rewrites, ..extraction };
-
-        self.reporter.begin("restoring", Some(contents.blocks.len() as u64), 0);
+    async fn blocks(&self, extraction: &Extraction, summary: &mut RestoreSummary) -> Result {
+        let reporter = self.cluster.reporter;
+        let mut blocks = self.contents.blocks.clone();
+        // Of two samples with one time only the first is sent, and queries prefer the lower slot.
+        blocks.sort_by_key(|meta| meta.thanos.as_ref().and_then(|thanos| thanos.slot()).unwrap_or_default());
+        reporter.begin("restoring", Some(blocks.len() as u64), 0);
         let mut sent: Option<TimeRange> = None;
-        for (done, meta) in contents.blocks.iter().enumerate() {
-            self.reporter.advance(done as u64, format!("at {}", rfc3339(meta.min_time)));
-            if summary.unless_skipped(self.block(contents, meta, &extraction).await)?.is_some() {
+        for (done, meta) in blocks.iter().enumerate() {
+            reporter.advance(done as u64, format!("at {}", rfc3339(meta.min_time)));
+            let outcome = summary.unless_skipped(self.block(meta, extraction).await)?;
+            summary.held_blocks += usize::from(outcome == Some(Outcome::Held));
+            if outcome == Some(Outcome::Sent) {
                 summary.blocks += 1;
                 let from = meta.min_time.max(extraction.range.0);
                 let until = meta.max_time.min(extraction.range.1);
                 let times = sent.get_or_insert(TimeRange { from, until });
-                times.until = times.until.max(until);
+                (times.from, times.until) = (times.from.min(from), times.until.max(until));
             }
         }
-        checkpoint.finish();
         if let Some(range) = sent {
-            for warning in wait_for_copies(&self.server, range, self.reporter).await {
-                self.reporter.note(&format!("warning: {warning}"));
+            for warning in wait_for_copies(&self.cluster.server, range, reporter).await {
+                reporter.note(&format!("warning: {warning}"));
             }
         }
         Ok(())
     }
 
-    /// Returns the id that the block has in the cluster; `None` if it has no selected samples.
-    async fn block(
-        &self,
-        contents: &Contents,
-        source: &BlockMeta,
-        extraction: &Extraction,
-    ) -> Result<Option<BlockId>> {
-        let id = extraction.output_id(source);
-        let offer =
-            |bytes: u64| json!({ "block": id.to_string(), "bytes": bytes, "max_time": source.max_time });
-        if self.post("offer", &offer(0)).await?["held"] == true {
-            return Ok(Some(id));
-        }
+    /// `None` if it has no selected samples.
+    async fn block(&self, source: &BlockMeta, all: &Extraction) -> Result<Option<Outcome>> {
+        let Some(extraction) = extraction_of(source, all) else { return Ok(None) };
         let scratch = tempfile::tempdir().map_err(TransferError::io("the temporary directory"))?;
-        if contents.extract(source, extraction, scratch.path()).await?.is_none() {
-            return Ok(None);
+        let mut block = self.contents.open(source, scratch.path()).await?;
+        extraction.select(&mut block).map_err(damaged(source.ulid))?;
+        let mut request = CompareRequest { block: source.clone(), batch: None };
+        let outlook = self.cluster.compare(&request).await?;
+        if outlook.has_time {
+            let (mut comparison, mut is_selected) =
+                (BlockComparison::new(block).map_err(damaged(source.ulid))?, false);
+            while compare_next(&self.cluster, &mut request, &mut comparison).await? {
+                is_selected = true;
+            }
+            if !comparison.lacks_any {
+                return Ok(is_selected.then_some(Outcome::Held));
+            }
+            block = comparison.finish();
         }
-        let dir = scratch.path().join(id.to_string());
+        self.send_block(block, &extraction, outlook.has_expired, scratch.path()).await
+    }
+
+    async fn send_block(
+        &self,
+        block: Block,
+        extraction: &Extraction,
+        has_expired: bool,
+        scratch: &Path,
+    ) -> Result<Option<Outcome>> {
+        let source = block.meta().ulid;
+        let Some(made) = extraction.write(block, scratch).map_err(damaged(source))? else { return Ok(None) };
+        let refused = |why: &str| {
+            let (first, last) = (rfc3339(made.min_time), rfc3339(made.max_time));
+            TransferError::Block {
+                id: source,
+                why: format!("the node refuses {first} to {last}, because {why}"),
+            }
+        };
+        if has_expired {
+            return Err(refused("its retention would delete these samples. Raise the retention first"));
+        }
+        let (id, dir) = (made.ulid, scratch.join(made.ulid.to_string()));
         let mut files = BTreeMap::new();
         for file in block_files(&dir)? {
             let size = dir.join(&file).metadata().map_err(TransferError::io(file.display()))?.len();
             files.insert(file.display().to_string(), size);
         }
-        let state = self.post("offer", &offer(files.values().sum())).await?;
+        let offer = json!({ "block": id.to_string(), "bytes": files.values().sum::<u64>(), "max_time": made.max_time });
+        let state: Value = self.post("offer", &offer).await?;
         if let Some(why) = state["refused"].as_str().filter(|why| !why.is_empty()) {
-            let first = rfc3339(source.min_time);
-            let last = rfc3339(source.max_time);
-            return Err(TransferError::Block {
-                id: source.ulid,
-                why: format!("the node refuses {first} to {last}, because {why}"),
-            });
+            return Err(refused(why));
         }
         for (file, size) in &files {
             self.file(id, file, *size, &dir.join(file)).await?;
         }
-        self.post("end", &json!({ "block": id.to_string(), "files": files })).await.map(|_| Some(id))
+        self.post("end", &json!({ "block": id.to_string(), "files": files }))
+            .await
+            .map(|()| Some(Outcome::Sent))
     }
 
     async fn file(&self, block: BlockId, file: &str, size: u64, path: &Path) -> Result {
@@ -203,32 +233,18 @@ impl Upload<'_> {
             input.read_exact_at(&mut bytes, offset).map_err(TransferError::io(path.display()))?;
             let params = [
                 ("step", "piece".to_owned()),
+                ("node", self.node.clone()),
                 ("block", block.to_string()),
                 ("file", file.to_owned()),
                 ("offset", offset.to_string()),
             ];
-            self.send(&params, bytes.into()).await?;
+            self.cluster.post::<()>(RESTORE_PATH, &params, bytes.into()).await?;
         }
         Ok(())
     }
 
-    async fn post(&self, step: &str, body: &Value) -> Result<Value> {
-        self.send(&[("step", step.to_owned())], body.to_string().into()).await
-    }
-
-    /// Returns `data` of the response.
-    async fn send(&self, params: &[(&str, String)], body: Bytes) -> Result<Value> {
-        let server = &self.server;
-        let send = async || {
-            let request = server.request(Method::POST, RESTORE_PATH, params).await?;
-            server
-                .json(
-                    server
-                        .send(request.header("Content-Type", "application/octet-stream").body(body.clone()))
-                        .await?,
-                )
-                .await
-        };
-        Ok(retrying(self.reporter, send).await?["data"].take())
+    async fn post<T: DeserializeOwned>(&self, step: &str, body: &Value) -> Result<T> {
+        let params = [("step", step.to_owned()), ("node", self.node.clone())];
+        self.cluster.post(RESTORE_PATH, &params, body.to_string().into()).await
     }
 }

@@ -5,13 +5,14 @@ use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::HumanBytes;
-use koios_import_export::backup::{self, Backup, Restore, RestoreTo};
+use koios_import_export::backup::{self, Backup, Contents, HttpCluster, Restore, RestoreTo};
 use koios_import_export::{GivenTime, Selection};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_objstore::BucketConfig;
 use koios_objstore::config::flags::read_bucket;
 
+use super::copied_bucket::additions;
 use super::{NodeArgs, SOME_SKIPPED, Terminal, given_time};
 use crate::ToolResult;
 use crate::client::ClientArgs;
@@ -46,9 +47,12 @@ pub struct BackupArgs {
     /// A node's HTTP address.
     #[arg(long, default_value = "http://127.0.0.1:9090")]
     url: String,
-    /// After a complete backup, delete all but this many of the last ones.
+    /// After a complete backup, delete those of this cluster before the last COUNT complete ones.
     #[arg(long, value_name = "COUNT", default_value = "30")]
     keep: std::num::NonZeroUsize,
+    /// Read back all blocks of earlier backups, and not only a share.
+    #[arg(long)]
+    verify: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -88,11 +92,16 @@ fn finish(summary: &str, missing: &[String]) -> ExitCode {
 impl BackupArgs {
     pub(crate) async fn run(self) -> ToolResult<ExitCode> {
         let node = NodeArgs { url: self.url, tenant: None, client: self.client }.address()?;
-        let done = Backup { node, place: self.place.place()?, keep: self.keep.get() }
-            .run(&Terminal::default())
-            .await?;
+        let (place, scratch, terminal) = (self.place.place()?, std::env::temp_dir(), Terminal::default());
+        let backup = Backup { place, keep: self.keep.get(), verifies_all: self.verify, scratch };
+        let done = backup.run(&HttpCluster::new(node, &terminal), &terminal).await?;
+        drop(terminal);
+        done.notes.iter().for_each(|note| eprintln!("koios: {}", printable(note)));
         if done.pruned > 0 {
             eprintln!("koios: {} deleted", counted(done.pruned, "earlier backup"));
+        }
+        if done.read_bytes > 0 {
+            eprintln!("koios: {} of earlier backups were read back", HumanBytes(done.read_bytes));
         }
         let summary = format!(
             "backup {}: {} with {}, of which {} were copied and verified",
@@ -112,7 +121,9 @@ impl RestoreArgs {
             for one in backup::list(&place).await? {
                 let state = if one.missing.is_empty() { "complete" } else { "incomplete" };
                 let blocks = counted(one.blocks.len(), "block");
-                println!("{}  {state}  {blocks}  {}", rfc3339(one.time_ms), HumanBytes(one.bytes));
+                let cluster = if one.cluster.is_empty() { "" } else { "  cluster " };
+                let (time, bytes) = (rfc3339(one.time_ms), HumanBytes(one.bytes));
+                println!("{time}  {state}  {blocks}  {bytes}{cluster}{}", printable(&one.cluster));
             }
             return Ok(ExitCode::SUCCESS);
         }
@@ -124,11 +135,14 @@ impl RestoreArgs {
             Some(dir) => RestoreTo::Directory(dir),
             None => RestoreTo::Cluster(self.node.address()?.into()),
         };
-        let done =
-            Restore { place, until_ms: self.backup, selection, tenant, to }.run(&Terminal::default()).await?;
+        let (mut contents, scratch) = (Contents::read(&place, self.backup).await?, tempfile::tempdir()?);
+        if let Some(bucket) = contents.copied_bucket() {
+            let additions = additions(bucket, scratch.path()).await?;
+            contents.add(additions)?;
+        }
+        let done = Restore { contents, selection, tenant, to }.run(&Terminal::default()).await?;
         let from = done.time_ms.map(|ms| format!(" from backup {}", rfc3339(ms))).unwrap_or_default();
-        if done.blocks == 0 && done.rule_groups == 0 {
-            done.missing.iter().for_each(|what| eprintln!("koios: {}", printable(what)));
+        if done.blocks == 0 && done.held_blocks == 0 && done.rule_groups == 0 && done.missing.is_empty() {
             return Err(format!(
                 "no samples were restored{from}. Check the selection, or choose an earlier one with --backup"
             )
@@ -139,6 +153,10 @@ impl RestoreArgs {
         } else {
             String::new()
         };
-        Ok(finish(&format!("{}{rules} restored{from}", counted(done.blocks, "block")), &done.missing))
+        let held = match done.held_blocks {
+            0 => String::new(),
+            count => format!(". The cluster had the samples of {} already", counted(count, "block")),
+        };
+        Ok(finish(&format!("{}{rules} restored{from}{held}", counted(done.blocks, "block")), &done.missing))
     }
 }

@@ -98,33 +98,30 @@ pub async fn restore(
     let memory = state.querier.coordinator().local_querier.memory.request();
     let body = collect(&request, body, &memory).await?;
     let unreadable = |why: serde_json::Error| ApiError::bad_data(format!("the body is invalid: {why}"));
+    let node = params.first("node").unwrap_or_default().to_owned();
     let data = match params.required("step")? {
         "begin" => json!(copies.restore_target()),
+        "compare" => {
+            note.discard();
+            let (request, calls) = (serde_json::from_slice(&body).map_err(unreadable)?, state.calls.clone());
+            json!(state.on_network(async move { copies.deletions.compare(&calls, &request).await }).await?)
+        }
         "offer" => {
             let offer: CopyOffer = serde_json::from_slice(&body).map_err(unreadable)?;
-            json!(
-                state
-                    .on_network(
-                        async move { koios_runtime::disk::blocking(|| copies.receiver.offer(&offer)) }
-                    )
-                    .await?
-            )
+            let answer = state.on_network(async move { copies.offer_restored(&node, &offer).await }).await?;
+            json!(answer.map_err(refused)?)
         }
         "piece" => {
             let file = params.required("file")?.to_owned();
             let part =
                 CopyPart { block: parsed(&params, "block")?, file, offset: parsed(&params, "offset")? };
-            json!(
-                state
-                    .on_network(async move { copies.receiver.part(part, body).await })
-                    .await?
-                    .map_err(refused)?
-            )
+            let sent = state.on_network(async move { copies.send_restored(&node, part, body).await }).await?;
+            json!(sent.map_err(refused)?)
         }
         "end" => {
             let end: CopyEnd = serde_json::from_slice(&body).map_err(unreadable)?;
             let (block, storage) = (end.block, copies.receiver.storage.clone());
-            state.on_network(async move { copies.end_restored(end).await }).await?.map_err(refused)?;
+            state.on_network(async move { copies.end_restored(&node, end).await }).await?.map_err(refused)?;
             note.set_series(storage.view().blocks().get(&block).map(|meta| meta.stats.num_series));
             Value::Null
         }

@@ -43,6 +43,8 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("sort_by", "alpha|score", "Order of the results."),
     ("sort_dir", "asc|dsc", "Direction of the order alpha."),
     ("include_score include_metadata exclude_alerts skip_head", "boolean", "False by default."),
+    ("includes", "boolean", "Adds the jobs of scrape_config_files."),
+    ("undo", "string", "The id of an undo, to get what it has brought back."),
     ("metric rule_name[] rule_group[] file[]", "string", "Only those of this name."),
     ("state", "active|dropped|any", "Which targets."),
     ("scrapePool job", "string", "Name of a scrape job."),

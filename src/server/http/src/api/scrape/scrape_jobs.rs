@@ -22,13 +22,13 @@ pub async fn relabel_steps(state: web::Data<ApiState>, params: Params) -> Result
     Ok(success(&json!({ "steps": steps }).to_string(), ResponseNotes::default()))
 }
 
-/// Answers GET with the job as YAML. A job that is not in the main file lacks its discovery and HTTP client settings.
+/// Answers GET with the job as YAML. A job that is in no file of this node lacks its discovery and HTTP client settings.
 ///
 /// # Errors
 /// `bad_data` for an unknown job.
 pub async fn config(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let job = params.required("scrapePool")?;
-    let yaml = match job_yaml(&state.node.config_yaml(), job) {
+    let yaml = match job_yaml(&state.node.config_yaml(true), job) {
         Some(yaml) => yaml,
         None => {
             let settings =

@@ -163,6 +163,8 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         .await?;
     let [stored, saved, unread] =
         buckets.iter().fold([0; 3], |[a, b, c], one| [a + one.stored, b + one.saved, c + one.unread]);
+    // What was not checked counts as lost.
+    let keeps_less = !warnings.is_empty() || buckets.iter().any(|one| one.keeps_less != Some(false));
     warnings.extend((unread > 0).then(|| format!("blocks that cannot be read are not counted: {unread}")));
     if params.access().is_some_and(|access| access.is_operator) {
         warnings.push("the bytes are those of all tenants, the readers those of the default tenant. Name another one in a header".to_owned());
@@ -194,6 +196,9 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         warnings.push(format!("the series of the entries are not counted: {}", why.message));
         Vec::new()
     });
-    let data = json!({ "storedBytes": stored, "savedBytes": saved, "readers": listed, "entries": entries });
+    let data = json!({
+        "storedBytes": stored, "savedBytes": saved, "readers": listed, "entries": entries, "keepsLess": keeps_less,
+        "hasOwnBucket": state.node.copies().receiver.storage.own_bucket,
+    });
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }

@@ -83,7 +83,7 @@ fn add_rule(querier: &Querier, rule: &RuleReport, request: &mut UnusedRequest) {
 fn unseen_readers(state: &ApiState) -> Vec<String> {
     let cases = [
         (
-            state.node.config_yaml().lines().any(|line| line == "remote_write:"),
+            state.node.config_yaml(false).lines().any(|line| line == "remote_write:"),
             "samples are also sent by remote_write, and what is read there is not known",
         ),
         (

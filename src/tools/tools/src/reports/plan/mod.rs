@@ -1,23 +1,27 @@
 //! `koios config plan`: what a configuration file would change in a running cluster.
 //!
 //! The file is read here, by the code of a reload, and compared with what the cluster reports. So no secret is sent, and
-//! the right to read is enough.
+//! the right to read is enough. `targets` finds the successor of each target, and `series` that of each present series. `rules`
+//! and `outputs` follow from these. `keys` names every other difference as not checked.
 
+mod keys;
+mod outputs;
+mod retention;
 mod rules;
+mod series;
 mod target_names;
 mod targets;
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use koios_bucket_compaction::retention_list::rules_text;
 use koios_config::Config;
-use koios_config::cluster_settings::{CLUSTER_SETTINGS, RETENTION, RETENTION_BY_RESOLUTION};
-use koios_model::duration::parse_duration;
+use koios_model::{Labels, Matcher};
 use serde_json::Value;
 
-use super::{fetch, print, printable_lines, retention_preview};
+use super::{fetch, print, printable_lines};
 use crate::ToolResult;
 use crate::check_config::{named_files, refused_by_reload};
 use crate::client::ClientArgs;
@@ -58,10 +62,14 @@ impl Section {
 /// Both configurations, and the way to the cluster.
 struct Plan<'a> {
     planned: Config,
-    /// That of the asked node, without secrets and included files.
+    /// That of the asked node, without secrets.
     running: Config,
+    /// The planned one in the same form.
+    masked: Config,
     client: &'a ClientArgs,
     url: &'a str,
+    /// The effects that are not known.
+    unchecked: RefCell<Vec<String>>,
 }
 
 impl Plan<'_> {
@@ -69,37 +77,39 @@ impl Plan<'_> {
         fetch(self.client, self.url, path, params).await
     }
 
-    async fn removed_history(&self) -> ToolResult<Section> {
-        // Flags and peers may have set the retention in force.
-        let info = self.fetch("/api/v1/status/runtimeinfo", &[]).await?;
-        let mut running = self.running.clone();
-        if self.planned.own_settings.contains(RETENTION) {
-            let time = info["storageRetention"]
-                .as_str()
-                .and_then(|text| parse_duration(text.split(' ').next()?).ok());
-            running.storage.tsdb.retention_time_ms = Some(time.unwrap_or(0));
+    fn leave_unchecked(&self, what: String) {
+        let mut all = self.unchecked.borrow_mut();
+        if !all.contains(&what) {
+            all.push(what);
         }
-        let mut lines = Vec::new();
-        for setting in
-            CLUSTER_SETTINGS.iter().filter(|s| [RETENTION, RETENTION_BY_RESOLUTION].contains(&s.name))
-        {
-            let mut kept = (setting.keeps)(&self.planned).into_iter().zip((setting.keeps)(&running));
-            if kept.any(|(planned, running)| planned < running) {
-                let [before, after] = [&running, &self.planned].map(setting.value);
-                lines.push(format!("the {} keeps less: {before} becomes {after}", setting.name));
-            }
-        }
-        let [before, after] =
-            [&running, &self.planned].map(|config| rules_text(&config.koios.compact.retention_by_series));
-        if before != after || !lines.is_empty() {
-            let preview = self
-                .fetch("/api/v1/cluster/retention-preview", &retention_preview::params(&self.planned))
-                .await?;
-            let what = if before == after { "the new retention" } else { "the retention by series changes" };
-            lines.push(format!("{what}. {}", retention_preview::text(&preview)));
-        }
-        Ok(Section::loss("History that would be removed", lines))
     }
+
+    async fn sections(&self) -> ToolResult<Vec<Section>> {
+        let (mut sections, targets) = self.targets().await?;
+        let loaded = self.fetch("/api/v1/rules", &[]).await?;
+        let (of_series, series) = self.series(&targets, &loaded).await;
+        sections.extend(of_series);
+        sections.extend(self.rules(&loaded, &series).await?);
+        sections.extend(self.notifications(&loaded).await?);
+        sections.extend(self.sending(&series).await);
+        sections.push(Section::change(
+            "Keys that need a restart",
+            self.planned.keys_needing_restart(&self.running),
+        ));
+        sections.push(self.retention().await?);
+        sections.push(Section::change("Changed, but not checked", self.unchecked.take()));
+        sections.retain(|section| !section.lines.is_empty());
+        Ok(sections)
+    }
+}
+
+fn labels_of(object: &Value) -> Labels {
+    let pairs = object.as_object().into_iter().flatten();
+    Labels::from_pairs(pairs.map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default())))
+}
+
+fn selector_text(matchers: &[Matcher]) -> String {
+    format!("{{{}}}", Vec::from_iter(matchers.iter().map(Matcher::to_string)).join(","))
 }
 
 impl PlanArgs {
@@ -109,19 +119,19 @@ impl PlanArgs {
         if !faults.is_empty() {
             return Err(faults.join("\n").into());
         }
-        let shown = fetch(client, &self.url, "/api/v1/status/config", &[]).await?;
-        let running = koios_config::parse(shown["yaml"].as_str().unwrap_or_default(), "").map_err(|why| {
+        let shown =
+            fetch(client, &self.url, "/api/v1/status/config", &[("includes", "true".to_owned())]).await?;
+        let texts = [shown["yaml"].as_str().unwrap_or_default(), &planned.redacted_yaml_with_includes()];
+        let unreadable = |why: &dyn std::fmt::Display| {
             format!("cannot read the configuration of the node; use its version of koios: {why}")
-        })?;
-        let plan = Plan { planned, running, client, url: &self.url };
-        let mut sections = plan.targets().await?;
-        sections.extend(plan.rules().await?);
-        sections.push(Section::change(
-            "Keys that need a restart",
-            plan.planned.keys_needing_restart(&plan.running),
-        ));
-        sections.push(plan.removed_history().await?);
-        sections.retain(|section| !section.lines.is_empty());
+        };
+        let [running, masked] =
+            texts.map(|text| koios_config::parse(text, "").map_err(|why| unreadable(&why)));
+        let [before, after] = texts.map(|text| serde_saphyr::from_str(text).map_err(|why| unreadable(&why)));
+        let (running, masked, unchecked) = (running?, masked?, keys::unchecked(&before?, &after?).into());
+        let has_secrets = texts[0].contains(koios_config::Secret::MASK);
+        let sections =
+            Plan { planned, running, masked, client, url: &self.url, unchecked }.sections().await?;
 
         let shown_max = if self.all { usize::MAX } else { LINES_MAX };
         let mut text = String::new();
@@ -132,11 +142,13 @@ impl PlanArgs {
                 text += "  ... --all lists the others\n";
             }
         }
-        print(&if text.is_empty() {
-            "No target, rule or retention would change".to_owned()
-        } else {
-            printable_lines(&text)
-        })?;
+        if text.is_empty() {
+            text += "Nothing would change\n";
+        }
+        if has_secrets {
+            text += "Secrets are not checked";
+        }
+        print(&printable_lines(&text))?;
         Ok(ExitCode::from(if sections.iter().any(|section| section.is_loss) { LOSS_STATUS } else { 0 }))
     }
 }

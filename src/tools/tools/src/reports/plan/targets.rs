@@ -1,6 +1,6 @@
 //! The targets that a planned configuration adds, removes or changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use koios_config::{Config, ScrapeConfig, mask_sent_values};
 use koios_model::Labels;
@@ -10,20 +10,38 @@ use koios_scrape::{FileDiscovery, TargetGroup, TargetSet, TargetStatus, static_g
 use serde_json::Value;
 
 use super::target_names::{TargetNames, take_successions};
-use super::{Plan, Section};
+use super::{Plan, Section, labels_of};
 use crate::ToolResult;
 use crate::reports::list;
 
 /// The labels and the URL of a target.
 type ShownTarget = (Labels, String);
 
-fn labels_of(object: &Value) -> Labels {
-    let pairs = object.as_object().into_iter().flatten();
-    Labels::from_pairs(pairs.map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default())))
+/// A running target, and what becomes of it.
+pub(super) struct PlannedTarget<'a> {
+    pub labels: Labels,
+    pub job: Option<&'a ScrapeConfig>,
+    pub is_up: bool,
+    /// `None` if it goes.
+    pub next: Option<NextTarget<'a>>,
+}
+
+/// A target of the planned configuration.
+#[derive(Clone)]
+pub(super) struct NextTarget<'a> {
+    pub labels: Labels,
+    pub job: &'a ScrapeConfig,
+    /// Set if the job has too many targets.
+    pub limit_error: Option<String>,
+}
+
+/// The targets that a job names in its file and in its target files.
+pub(super) fn listed_groups(job: &ScrapeConfig) -> Vec<TargetGroup> {
+    [static_groups(job), FileDiscovery::new(&job.file_sd_configs).poll().groups].concat()
 }
 
 /// The entries of service discovery that ask a server, without secrets and paths.
-fn servers(job: &ScrapeConfig) -> Vec<String> {
+pub(super) fn servers(job: &ScrapeConfig) -> Vec<String> {
     let providers = job.providers.iter().map(|provider| mask_sent_values(provider.identity()));
     let kubernetes =
         job.kubernetes_sd_configs.iter().map(|sd| format!("{:?}", (sd.role, &sd.namespaces, &sd.selectors)));
@@ -54,30 +72,33 @@ fn only_in<'a>(
 }
 
 impl Plan<'_> {
-    pub(super) async fn targets(&self) -> ToolResult<Vec<Section>> {
-        let all = self.fetch("/api/v1/targets", &[]).await?;
-        let mut planned = BTreeSet::<ShownTarget>::new();
-        let mut unknown = Vec::new();
+    /// The planned targets, and the jobs for which they are not known.
+    fn next_targets(&self, all: &Value) -> (BTreeMap<ShownTarget, NextTarget<'_>>, Vec<String>) {
+        let (mut planned, mut unknown) = (BTreeMap::new(), Vec::new());
         for job in &self.planned.scrape_configs {
-            let mut groups =
-                [static_groups(job), FileDiscovery::new(&job.file_sd_configs).poll().groups].concat();
-            let wanted = servers(job);
-            let same = self.running.scrape_configs.iter().filter(|running| servers(running) == wanted);
-            match same.max_by_key(|running| running.job_name == job.job_name) {
-                _ if wanted.is_empty() => {}
-                Some(running) => groups.push(found_by(running, &all)),
-                None => {
+            let (mut groups, wanted) = (listed_groups(job), servers(job));
+            if !wanted.is_empty() {
+                let same = self.running.scrape_configs.iter().filter(|running| servers(running) == wanted);
+                let Some(running) = same.max_by_key(|running| running.job_name == job.job_name) else {
                     unknown.push(job.job_name.clone());
                     continue;
-                }
+                };
+                groups.push(found_by(running, all));
             }
-            let targets = TargetSet::from_groups(job, &groups).active;
-            planned.extend(
-                targets
-                    .iter()
-                    .map(|target| (target.labels.clone(), TargetStatus::new(target, "").scrape_url)),
-            );
+            let TargetSet { active, limit_error, .. } = TargetSet::from_groups(job, &groups);
+            for target in active {
+                let next =
+                    NextTarget { labels: target.labels.clone(), job, limit_error: limit_error.clone() };
+                planned.insert((target.labels.clone(), TargetStatus::new(&target, "").scrape_url), next);
+            }
         }
+        (planned, unknown)
+    }
+
+    pub(super) async fn targets(&self) -> ToolResult<(Vec<Section>, Vec<PlannedTarget<'_>>)> {
+        let all = self.fetch("/api/v1/targets", &[]).await?;
+        let (next, unknown) = self.next_targets(&all);
+        let planned = BTreeSet::from_iter(next.keys().cloned());
         // Those of the Prometheus operator have a slash in their name, and are in no file.
         let names =
             |config: &Config, name: &str| config.scrape_configs.iter().any(|job| job.job_name == name);
@@ -89,13 +110,24 @@ impl Plan<'_> {
         let shown = |target: &Value| {
             (labels_of(&target["labels"]), target["scrapeUrl"].as_str().unwrap_or_default().to_owned())
         };
-        let running = BTreeSet::from_iter(list(&all["activeTargets"]).filter(is_compared).map(shown));
+        let reported =
+            BTreeMap::from_iter(list(&all["activeTargets"]).filter(is_compared).map(|t| (shown(t), t)));
+        let running = BTreeSet::from_iter(reported.keys().cloned());
 
         let mut ended = only_in(&running, &planned);
         let mut begun = only_in(&planned, &running);
         let changed = take_successions(&mut ended, &mut begun, |(_, names)| *names);
+        let successors = BTreeMap::from_iter(changed.iter().map(|((old, _), (new, _))| (*old, *new)));
+        let jobs =
+            BTreeMap::from_iter(self.running.scrape_configs.iter().map(|job| (Some(&*job.job_name), job)));
+        let targets = Vec::from_iter(reported.iter().map(|(shown, target)| PlannedTarget {
+            labels: shown.0.clone(),
+            job: jobs.get(&target["scrapePool"].as_str()).copied(),
+            is_up: target["health"] == "up",
+            next: next.get(successors.get(shown).unwrap_or(&shown)).cloned(),
+        }));
         let line = |((labels, url), _): (&ShownTarget, TargetNames)| format!("{url} {labels}");
-        Ok(vec![
+        let sections = vec![
             Section::change("Targets that come", begun.into_iter().map(line)),
             Section::loss("Targets that go", ended.into_iter().map(line)),
             Section::change(
@@ -106,6 +138,7 @@ impl Plan<'_> {
                 "Jobs whose targets are known only after the reload, because their discovery is new",
                 unknown,
             ),
-        ])
+        ];
+        Ok((sections, targets))
     }
 }
