@@ -56,7 +56,7 @@ class Mixin(unittest.TestCase):
         run(DEPLOY / "generate", "--check")
 
     def test_every_selector_and_every_panel_finds_series_of_real_nodes(self):
-        # Some metrics exist only with service discovery, an Alertmanager or an object store, some only without one.
+        # Some metrics exist only with service discovery, an Alertmanager, backups or an object store, some only without one.
         closed = "127.0.0.1:9999"
         config = {
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
@@ -83,7 +83,7 @@ class Mixin(unittest.TestCase):
             assert not wanted, wanted
             return True
 
-        with start_node(9190, {}, bucket):
+        with start_node(9190, {"koios": {"backup": {"directory": "backups"}}}, bucket):
             # An endpoint that does not listen yet counts as down until its next check, which an alert would show.
             until("the endpoint", lambda: request("http://127.0.0.1:9190/-/ready"))
             with start_node(9090, config, "--endpoint=127.0.0.1:9191", "--rules.own-cluster"):
