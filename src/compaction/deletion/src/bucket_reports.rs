@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use koios_bucket_compaction::retention_preview::SavedBytes;
 use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
-use koios_cluster::Member;
+use koios_cluster::{Member, NodeState};
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::series_changes::SeriesMarks;
 use koios_peer_calls::{CallRefusal, PeerCall, PeerCalls};
@@ -110,13 +110,19 @@ impl Deletions {
         self.ask::<C>(nodes, calls, request).await
     }
 
-    /// The same for each node.
+    /// The same for each node. A leaving one has passed on what it holds, and may have stopped before gossip tells.
     pub async fn ask_nodes<C: PeerCall>(
         &self,
         calls: &PeerCalls,
         request: &C::Request,
     ) -> (Vec<C::Response>, Vec<String>) {
-        self.ask::<C>(self.storing_nodes(), calls, request).await
+        let (leaving, others) =
+            self.storing_nodes().into_iter().partition(|m| m.record.state == NodeState::Leaving);
+        let (of_leaving, of_others) =
+            (self.ask::<C>(leaving, calls, request), self.ask::<C>(others, calls, request));
+        let ((further, _), (mut answers, warnings)) = futures::future::join(of_leaving, of_others).await;
+        answers.extend(further);
+        (answers, warnings)
     }
 
     /// By bucket, and of each the best one to ask first.
