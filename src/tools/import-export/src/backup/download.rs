@@ -7,6 +7,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use futures::{StreamExt, TryStreamExt};
 use koios_block::Tombstones;
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
@@ -24,6 +25,8 @@ use crate::{Fault, Reporter, Result, TransferError};
 
 /// Most lists of one backup. Each needs less time than the one before, so that fewer blocks go meanwhile.
 const LISTS_MAX: usize = 6;
+/// The node reads the next pieces of a file while one is written.
+const PIECES_AT_ONCE: usize = 3;
 
 /// What a backup is asked to do.
 pub struct Backup {
@@ -243,7 +246,7 @@ impl<C: Cluster> Download<'_, C> {
             return Ok(None);
         }
         while (bytes.len() as u64) < size {
-            bytes.extend(self.piece(block, TOMBSTONES, bytes.len() as u64, size).await?);
+            bytes.extend(piece(self.cluster, block, TOMBSTONES, bytes.len() as u64, size).await?);
         }
         let tombstones = Tombstones::decode(&bytes).map_err(|why| refused(block, why))?;
         self.destination.put_tombstones(&block.id, &tombstones).await.map(Some)
@@ -289,26 +292,28 @@ impl<C: Cluster> Download<'_, C> {
     async fn file(&mut self, block: &HeldBlock, file: &str, size: u64, path: &Path) -> Result<File> {
         let failed = || TransferError::io(path.display());
         let mut output = OpenOptions::new().create(true).append(true).open(path).map_err(failed())?;
-        let mut offset = output.metadata().map_err(failed())?.len();
-        while offset < size {
-            let bytes = self.piece(block, file, offset, size).await?;
+        let offsets = (output.metadata().map_err(failed())?.len()..size).step_by(PIECE_BYTES as usize);
+        let pieces = Vec::from_iter(offsets.map(|offset| piece(self.cluster, block, file, offset, size)));
+        let mut pieces = futures::stream::iter(pieces).buffered(PIECES_AT_ONCE);
+        while let Some(bytes) = pieces.try_next().await? {
             output.write_all(&bytes).map_err(failed())?;
-            offset += bytes.len() as u64;
             self.copied_bytes += bytes.len() as u64;
             self.reporter
                 .advance(self.copied_bytes, format!("{} MiB, from {}", self.copied_bytes >> 20, block.node));
         }
         Ok(output)
     }
+}
 
-    /// The next bytes of a file of this `size`.
-    async fn piece(&self, block: &HeldBlock, file: &str, offset: u64, size: u64) -> Result<Vec<u8>> {
-        let length = PIECE_BYTES.min(size - offset);
-        let bytes = self.cluster.piece(block, file, offset, length).await?;
-        if bytes.len() as u64 == length {
-            Ok(bytes)
-        } else {
-            Err(refused(block, format!("{file} has changed")))
-        }
-    }
+/// The next bytes of a file of this `size`.
+async fn piece(
+    cluster: &impl Cluster,
+    block: &HeldBlock,
+    file: &str,
+    offset: u64,
+    size: u64,
+) -> Result<Vec<u8>> {
+    let length = PIECE_BYTES.min(size - offset);
+    let bytes = cluster.piece(block, file, offset, length).await?;
+    if bytes.len() as u64 == length { Ok(bytes) } else { Err(refused(block, format!("{file} has changed"))) }
 }

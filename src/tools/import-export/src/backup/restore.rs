@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use futures::{StreamExt, stream};
 use koios_block::{Block, BlockMeta};
 use koios_compact::Extraction;
 use koios_compact::series_holdings::BlockComparison;
@@ -131,6 +132,12 @@ enum Outcome {
     Held,
 }
 
+fn may_share_samples(a: &BlockMeta, b: &BlockMeta) -> bool {
+    let has_same_series =
+        a.is_from_koios() || b.is_from_koios() || a.external_labels() == b.external_labels();
+    has_same_series && a.min_time < b.max_time && b.min_time < a.max_time
+}
+
 struct Upload<'a> {
     cluster: HttpCluster<'a>,
     /// The node that takes the blocks.
@@ -146,9 +153,14 @@ impl Upload<'_> {
         blocks.sort_by_key(|meta| meta.thanos.as_ref().and_then(|thanos| thanos.slot()).unwrap_or_default());
         reporter.begin("restoring", Some(blocks.len() as u64), 0);
         let mut sent: Option<TimeRange> = None;
-        for (done, meta) in blocks.iter().enumerate() {
-            reporter.advance(done as u64, format!("at {}", rfc3339(meta.min_time)));
-            let outcome = summary.unless_skipped(self.block(meta, extraction).await)?;
+        // One block is prepared while the node verifies the one before.
+        let restore = async |meta| (meta, self.block(meta, extraction).await);
+        let runs = stream::iter(blocks.chunk_by(|a, b| !may_share_samples(a, b)));
+        let outcomes = runs.flat_map(|run| stream::iter(run).map(|meta| restore(&**meta)).buffered(2));
+        let mut outcomes = std::pin::pin!(outcomes.enumerate());
+        while let Some((done, (meta, outcome))) = outcomes.next().await {
+            reporter.advance(done as u64 + 1, format!("at {}", rfc3339(meta.min_time)));
+            let outcome = summary.unless_skipped(outcome)?;
             summary.held_blocks += usize::from(outcome == Some(Outcome::Held));
             if outcome == Some(Outcome::Sent) {
                 summary.blocks += 1;
@@ -196,7 +208,9 @@ impl Upload<'_> {
         scratch: &Path,
     ) -> Result<Option<Outcome>> {
         let source = block.meta().ulid;
-        let Some(made) = extraction.write(block, scratch).map_err(damaged(source))? else { return Ok(None) };
+        let (extraction, parent) = (extraction.clone(), scratch.to_owned());
+        let made = tokio::task::spawn_blocking(move || extraction.write(block, &parent)).await;
+        let Some(made) = made.map_err(damaged(source))?.map_err(damaged(source))? else { return Ok(None) };
         let refused = |why: &str| {
             let (first, last) = (rfc3339(made.min_time), rfc3339(made.max_time));
             TransferError::Block {
