@@ -85,8 +85,10 @@ impl Run {
 
     async fn add_node(&mut self) {
         self.count += 1;
+        // A former bucket counts until the queries that may read it have ended.
+        let config = "koios: {query: {timeout: 20s}}";
         let mut spec =
-            self.with_bucket(spec(&format!("n{}", self.count), &self.root, "").without_block_checks());
+            self.with_bucket(spec(&format!("n{}", self.count), &self.root, config).without_block_checks());
         for node in &self.nodes {
             spec = spec.join(&node.spec);
         }
@@ -226,7 +228,12 @@ impl Run {
         self.backups.insert(complete.last().unwrap().clone(), self.visible());
         for time in complete {
             let _ = std::fs::remove_dir_all(self.root.join("trial"));
-            run(&self.root, &format!("restore backups --backup={time} --output=trial"), 0);
+            let line = format!("restore backups --backup={time} --output=trial");
+            if self.backups[&time].is_empty() {
+                assert_has(&run(&self.root, &line, 1), &["no samples were restored"]);
+                continue;
+            }
+            run(&self.root, &line, 0);
             assert_eq!(in_blocks(&self.root.join("trial")), self.backups[&time], "backup {time}");
         }
     }
@@ -235,6 +242,9 @@ impl Run {
         let (complete, url) = (self.complete_backups(), self.url());
         let time = &complete[self.random.below(complete.len())];
         let line = format!("restore backups --backup={time} {url}");
+        if self.backups[time].is_empty() {
+            return assert_has(&run(&self.root, &line, 1), &["no samples were restored"]);
+        }
         run(&self.root, &line, 0);
         self.add(&self.backups[time] - &self.visible());
         assert_has(&run(&self.root, &line, 0), &["0 blocks restored"]);
