@@ -89,9 +89,12 @@ impl Registers {
         self.versions.get(&register).and_then(|all| all.first()).map_or(0, |(rank, _)| *rank)
     }
 
-    /// Whether no later version is known.
+    /// Whether no later version is known. Nodes that change to one version together give it different ranks at first, so a rank
+    /// only has to be above those of the other versions.
     pub fn is_in_force(&self, version: Version) -> bool {
+        let replaced = self.versions.get(&version.register).and_then(|all| all.get(1));
         version.rank >= self.highest_rank(version.register)
+            || version.rank > replaced.map_or(0, |(rank, _)| *rank)
     }
 
     fn rank(&self, register: u64, digest: u64) -> Option<i64> {

@@ -43,6 +43,21 @@ fn a_replaced_version_wins_by_a_reload_and_not_by_a_start() {
 }
 
 #[test]
+fn a_version_stays_in_force_when_another_node_gives_it_a_higher_rank() {
+    let [mut a, mut b, mut cluster] = <[Registers; 3]>::default();
+    let mut versions = Vec::new();
+    for (digest, now_ms) in [(1, 10), (2, 20)] {
+        b.record(Subject::Scraping, &[(JOB, digest)].into(), true, now_ms + 1);
+        change(&mut a, &mut cluster, Some(digest), true, now_ms);
+        versions.push(a.version(Subject::Scraping, JOB, digest));
+        cluster.take(b.shared(), now_ms);
+        assert_eq!(cluster.highest_rank(JOB), now_ms + 1);
+        let in_force = versions.iter().filter(|version| cluster.is_in_force(**version));
+        assert_eq!(Vec::from_iter(in_force.map(|version| version.rank)), [now_ms]);
+    }
+}
+
+#[test]
 fn a_version_that_the_register_has_forgotten_does_not_win_by_a_restart() {
     let [mut a, mut b, mut cluster] = <[Registers; 3]>::default();
     change(&mut b, &mut cluster, Some(1), false, 1);
