@@ -75,7 +75,7 @@ impl NodeRules {
         known.sort_by_key(|metric| (metric.evaluated_ms, metric.is_recorded, metric.expires_ms));
         let mut by_rule = BTreeMap::from_iter(known.into_iter().map(|metric| (metric.rule, metric)));
         for group in self.running.load().values() {
-            add_outcomes(&group.status.borrow(), &mut by_rule);
+            add_outcomes(&group.status.borrow(), &mut by_rule, now_ms);
         }
         by_rule.retain(|_, metric| now_ms < metric.expires_ms);
         let report = UnrecordedReport(by_rule.into_values().collect());
@@ -87,11 +87,24 @@ impl NodeRules {
 }
 
 /// Brings the entries of the rules of a group up to date.
-fn add_outcomes(status: &GroupStatus, by_rule: &mut BTreeMap<(u64, usize), UnrecordedMetric>) {
+fn add_outcomes(status: &GroupStatus, by_rule: &mut BTreeMap<(u64, usize), UnrecordedMetric>, now_ms: i64) {
     let (group, lasts_ms) = (&status.loaded.group, 2 * status.loaded.interval_ms + TAKEOVER_MS);
-    for (at, (rule, state)) in group.rules.iter().zip(&status.rules).enumerate() {
-        let Some(outcome) = state.outcome.as_ref().filter(|_| !rule.alert) else { continue };
-        let (key, evaluated_ms) = ((status.loaded.key, at), outcome.sample_ms);
+    for (at, (rule, state)) in
+        group.rules.iter().zip(&status.rules).enumerate().filter(|(_, (r, _))| !r.alert)
+    {
+        let key = (status.loaded.key, at);
+        let Some(outcome) = &state.outcome else {
+            // Each new owner waits for the data again, and a group may move several times in a row.
+            if let Some(known) = by_rule.get_mut(&key).filter(|known| !known.is_recorded) {
+                known.expires_ms = known.expires_ms.max(now_ms + lasts_ms);
+            }
+            continue;
+        };
+        // Another failure, as of a node that shuts down, says nothing about the data.
+        if !outcome.has_result && outcome.unknown.is_empty() {
+            continue;
+        }
+        let evaluated_ms = outcome.sample_ms;
         let mut expires_ms = outcome.started_ms + (status.seconds * 1e3) as i64 + lasts_ms;
         if let Some(known) = by_rule.get_mut(&key).filter(|known| !known.is_recorded) {
             // It lasts while the group catches up, and so does the entry that replaces it.
@@ -210,4 +223,47 @@ pub(crate) fn to_answer(
         Evidence::All => Vec::new(),
     };
     Ok((answer, (!proven.is_empty()).then(|| proven.join(" or "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_rules::read_rules;
+    use koios_rules::rule_set::{GroupDefaults, LoadedGroup};
+    use koios_rules::status::RuleOutcome;
+
+    use super::*;
+
+    /// The group on a node whose last evaluation was at this time, with or without a result and its data.
+    fn status(last: Option<(i64, bool, bool)>) -> GroupStatus {
+        let group = read_rules("f", "groups: [{name: g, rules: [{record: a, expr: b}]}]").unwrap().remove(0);
+        let defaults = GroupDefaults { interval_ms: 1000, offset_ms: 0 };
+        let mut status = GroupStatus::new(Arc::new(LoadedGroup::new(Arc::new(group), defaults)));
+        status.rules[0].outcome = last.map(|(t_ms, has_result, lacks_data)| RuleOutcome {
+            started_ms: t_ms,
+            sample_ms: t_ms,
+            seconds: 0.0,
+            samples: 0,
+            has_result,
+            error: None,
+            warning: None,
+            unknown: Vec::from_iter(lacks_data.then(Labels::empty)),
+            hops: 0,
+        });
+        status
+    }
+
+    #[test]
+    fn a_gap_lasts_while_new_owners_wait_and_only_a_result_ends_it() {
+        let mut by_rule = BTreeMap::new();
+        let mut after = |last, now_ms| {
+            add_outcomes(&status(last), &mut by_rule, now_ms);
+            Vec::from_iter(by_rule.values().map(|metric| (metric.is_recorded, metric.expires_ms)))
+        };
+        assert_eq!(after(None, 0), []);
+        assert_eq!(after(Some((0, false, true)), 0), [(false, 32_000)]);
+        assert_eq!(after(Some((1000, false, false)), 1000), [(false, 32_000)]);
+        assert_eq!(after(None, 30_000), [(false, 62_000)]);
+        assert_eq!(after(Some((50_000, true, false)), 50_000), [(true, 82_000)]);
+        assert_eq!(after(None, 60_000), [(true, 82_000)]);
+    }
 }
