@@ -67,4 +67,5 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
 }
 
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
+/// `koios demo` takes the ports from 29,000 on.
+const PORTS: std::ops::Range<u16> = 10_000..29_000;

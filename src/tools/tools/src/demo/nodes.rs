@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use crate::ToolResult;
 
 /// The ports between the nodes are below those that the system gives to clients, so a killed node finds its own free.
-const INNER_PORTS: std::ops::Range<u16> = 20_000..32_000;
+const INNER_PORTS: std::ops::Range<u16> = 29_000..32_768;
 /// Beginnings of the variables that could lead a node to a real cluster or collector.
 const FOREIGN_VARIABLES: [&str; 3] = ["KOIOS", "KUBERNETES", "OTEL"];
 
@@ -33,7 +33,7 @@ impl DemoNode {
     pub fn plan(directory: &Path, first_port: u16) -> ToolResult<Vec<Self>> {
         let http = Vec::from_iter((first_port..=u16::MAX).filter(is_free).take(3));
         // Demos that start together should look in different places.
-        let inner = INNER_PORTS.skip(std::process::id() as usize % 1000 * 10);
+        let inner = INNER_PORTS.skip(std::process::id() as usize % 360 * 10);
         let inner = Vec::from_iter(inner.filter(|port| !http.contains(port) && is_free(port)).take(6));
         if http.len() + inner.len() < 9 {
             return Err(format!(
