@@ -86,6 +86,8 @@ async fn survive(trouble: &str, lab: &Lab, nodes: &mut [Node], receiver: &HttpRe
     all_ready(nodes).await;
     until_equal(at, async || owner(nodes).await).await;
     assert_eq!(until("its start", TIMEOUT, || api.number(&since, now())).await, active_at, "{trouble}");
+    // The owner may have missed that write, and would see the earlier value when it is cut off.
+    switch(&nodes[at], &ends, 0.0).await;
     switch(&nodes[other], &begins, 0.0).await;
     notified(receiver, &begins, &["firing", "resolved"]).await;
 }
