@@ -16,7 +16,9 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Resp
 use futures::StreamExt;
 use koios_block_upload::backlog_cut::BacklogPause;
 use koios_block_upload::early_cut::EarlyCuts;
-use koios_block_upload::head_cut::{BLOCKS_AT_ONCE, cut_part, next_range, wait_until_visible};
+use koios_block_upload::head_cut::{
+    BLOCKS_AT_ONCE, LARGE_BLOCKS_AT_ONCE, cut_part, next_range, wait_until_visible,
+};
 use koios_model::BlockId;
 use koios_node_storage::catalogue_handle::wait_for_peers;
 use koios_node_storage::head_parts::HeadPart;
@@ -25,6 +27,7 @@ use koios_objstore::BucketAccess;
 use koios_runtime::AskError;
 use koios_store::{BucketIssue, BucketNotice};
 use koios_tsdb::{CutSeries, EndedSeries, HeadView};
+use tokio::sync::Semaphore;
 
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
 use crate::ingest::{EndCut, RefuseBefore, ShardRouter, Truncate};
@@ -265,10 +268,10 @@ impl BlockUploaderSetup {
         ended: Option<&Arc<[EndedSeries]>>,
         range: (i64, i64),
     ) -> Result<Vec<(BlockId, u64)>, StorageError> {
-        let parts = HeadPart::all(views);
+        let (parts, permits) = (HeadPart::all(views), Semaphore::new(LARGE_BLOCKS_AT_ONCE));
         let cuts = Vec::from_iter(parts.iter().map(|part| {
             let wanted = CutSeries { ended: ended.cloned(), ..part.series() };
-            cut_part(&self.storage, &self.writer, views, part, wanted, range)
+            cut_part(&self.storage, &self.writer, views, part, wanted, range, &permits)
         }));
         // None is given up when another fails, because its files would go on being written.
         let cuts: Vec<_> = futures::stream::iter(cuts).buffered(BLOCKS_AT_ONCE).collect().await;

@@ -15,12 +15,18 @@ use koios_node_storage::{BlockStorage, NodeStorage, StorageError};
 use koios_objstore::block_transfer;
 use koios_store::block_import::publish::{BlockOrigin, PublishOutcome, publish};
 use koios_tsdb::{CutSeries, HeadView, cut_block, next_cut_range, sample_count_and_digest};
+use tokio::sync::Semaphore;
 
 /// Number of ids tried per block. An id cannot be used again after its upload was treated as abandoned.
 const ATTEMPTS: u32 = 8;
 
 /// Each tenant has a block, and most of the time of a small one is spent waiting for the bucket.
-pub const BLOCKS_AT_ONCE: usize = 8;
+pub const BLOCKS_AT_ONCE: usize = 64;
+/// So many of them are written or opened at a time, or uploaded if they are large. That bounds the memory.
+pub const LARGE_BLOCKS_AT_ONCE: usize = 8;
+/// The most series and samples of a small block, which has about 2 MB.
+const SMALL_SERIES_MAX: u64 = 5_000;
+const SMALL_SAMPLES_MAX: u64 = 500_000;
 
 /// The oldest block range of the head, if it is complete.
 pub fn next_range(storage: &NodeStorage) -> Option<(i64, i64)> {
@@ -31,6 +37,7 @@ pub fn next_range(storage: &NodeStorage) -> Option<(i64, i64)> {
 }
 
 /// Writes and uploads the `wanted` series of a part. Returns the id of the block and its number of new samples.
+/// `permits` has `LARGE_BLOCKS_AT_ONCE` for all parts.
 pub async fn cut_part(
     storage: &BlockStorage,
     writer: &str,
@@ -38,7 +45,9 @@ pub async fn cut_part(
     part: &HeadPart,
     wanted: CutSeries,
     (mint, maxt): (i64, i64),
+    permits: &Semaphore,
 ) -> Result<Option<(BlockId, u64)>, StorageError> {
+    let mut permit = permits.acquire().await.ok();
     let (counted, series) = (views.to_vec(), wanted.clone());
     let count = storage.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt));
     let (samples, digest) = count.await??;
@@ -64,6 +73,7 @@ pub async fn cut_part(
         let Some(meta) = cut?? else {
             return Ok(None);
         };
+        permit.take_if(|_| meta.stats.num_series <= SMALL_SERIES_MAX && samples <= SMALL_SAMPLES_MAX);
         storage.expect_copy(&meta);
         let outcome = upload(storage, writer, &dir, &meta).await?;
         // Removing large files takes long, and this is a network thread.
@@ -106,7 +116,7 @@ pub async fn wait_until_visible(storage: &BlockStorage, ids: &[BlockId]) -> Resu
     let opened = Vec::from_iter(
         ids.iter().filter(|id| view.blocks().contains_key(id)).map(|id| storage.block_pool.get(*id)),
     );
-    let mut opened = futures::stream::iter(opened).buffered(BLOCKS_AT_ONCE);
+    let mut opened = futures::stream::iter(opened).buffered(LARGE_BLOCKS_AT_ONCE);
     while let Some(block) = opened.next().await {
         block.map_err(|e| StorageError::context("uploaded block cannot be opened", e))?;
     }
