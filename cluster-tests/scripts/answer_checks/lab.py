@@ -51,6 +51,7 @@ class Lab:
         flags = [flag for trait in self.traits for flag in flags.get(trait, [])] + [
             f"--join=127.0.0.1:{first.port + 2}" for first in self.nodes[:1]
         ]
+        flags += ["--query.cache-min-samples=0"] * (len(self.nodes) != 1)  # By default, few of these queries would reach the cache.
         flags += [f"--endpoint-strict=127.0.0.1:{site.port + 1}" for site in self.sites.values()]
         if "scraped" in self.traits:
             targets = [

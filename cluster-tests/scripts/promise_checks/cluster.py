@@ -50,6 +50,7 @@ class Node:
             "--rules.alert.resend-delay=10s",
         ]
         flags += [f"--objstore.config-file={ARGS.out}/bucket.yml"] * ARGS.bucket
+        flags += ["--query.cache-min-samples=0"] * (everyone.index(self) % 2)  # By default, these queries are too small for the cache.
         with open(self.dir + ".secret", "w") as secret:
             secret.write("the secret of the nodes of this test")
         launcher = ["ip", "netns", "exec", self.space] + self.machine.launcher()

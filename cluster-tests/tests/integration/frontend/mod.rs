@@ -8,6 +8,7 @@ mod random_changes;
 mod running;
 mod sites;
 mod sites_spread;
+mod small_queries;
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,8 +24,12 @@ const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
 const NO_STORE: [(&str, &str); 1] = [("Cache-Control", "no-store")];
 
-/// A node that scrapes nothing. `config` is its file.
+/// A node that scrapes nothing and caches even the smallest query. `config` is its file.
 fn spec(name: &str, root: &Path, config: &str) -> NodeSpec {
+    plain_spec(name, root, config).arg("--query.cache-min-samples=0")
+}
+
+fn plain_spec(name: &str, root: &Path, config: &str) -> NodeSpec {
     let file = root.join(format!("{name}.yml"));
     std::fs::write(&file, format!("scrape_configs: []\n{config}\n")).unwrap();
     NodeSpec::new(name, root).config(&file).arg("--web.enable-admin-api").arg("--web.enable-lifecycle")

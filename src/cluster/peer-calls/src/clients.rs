@@ -7,6 +7,7 @@
 //! is that of its request.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -75,6 +76,8 @@ pub struct PeerClients {
     reachability: Arc<Reachability>,
     pub(crate) health: HealthExchange,
     pub(crate) channels: PeerChannels,
+    /// Requests of queries that were sent. A batch of calls counts once.
+    pub query_requests: AtomicU64,
 }
 
 impl PeerClients {
@@ -82,7 +85,7 @@ impl PeerClients {
     pub fn new(ring: Arc<KeyRing>, clock: Arc<dyn Clock>, reach: Arc<Reachability>) -> Self {
         let channels = PeerChannels::new(clock.clone());
         let health = HealthExchange::default();
-        Self { ring, clock, reachability: reach, health, channels }
+        Self { ring, clock, reachability: reach, health, channels, query_requests: AtomicU64::new(0) }
     }
 
     /// Opens all connections with `connector`.
@@ -296,6 +299,7 @@ impl PeerClients {
 
     /// A client for a request that cannot be repeated.
     pub fn client(&self, node: &Member, purpose: ChannelPurpose) -> PeerClient<Channel> {
+        self.query_requests.fetch_add(u64::from(purpose == ChannelPurpose::Queries), Ordering::Relaxed);
         self.channels.client(node.record.rpc, purpose)
     }
 

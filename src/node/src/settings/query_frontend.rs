@@ -22,6 +22,9 @@ pub struct FrontendArgs {
     /// Disk space for cached query results, which then outlast a restart.
     #[arg(long = "query.cache-disk-size", default_value = "0", value_name = "SIZE", value_parser = parse_size)]
     result_cache_disk_bytes: u64,
+    /// Queries that read no block and fewer samples are not cached, because that would cost more than their answer.
+    #[arg(long = "query.cache-min-samples", default_value = "2e5", value_name = "N", value_parser = crate::settings::cli::count)]
+    cache_samples_min: u64,
     /// File with a response cache in Thanos' format: IN-MEMORY, MEMCACHED or REDIS.
     #[arg(long = "query-range.response-cache-config-file", value_name = "FILE")]
     response_cache_file: Option<PathBuf>,
@@ -160,6 +163,7 @@ pub fn start(
     let options = FrontendSettings {
         dir: settings.args.storage_path.clone(),
         cache: args.cache()?,
+        cache_samples_min: args.cache_samples_min,
         limits,
         tenant_headers: args.tenant_headers(),
         default_tenant: args.frontend_default_tenant.clone(),

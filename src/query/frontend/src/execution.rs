@@ -14,6 +14,7 @@ use koios_scheduler::{LightQuery, Purpose, QueryClass, Requester};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cost::QueryCost;
+use crate::cost::bound::WorkBound;
 use crate::cost::limits::CostLimits;
 use crate::frontend::{Frontend, PEER_TIMEOUT};
 use crate::records::QueryWork;
@@ -33,6 +34,7 @@ pub(crate) struct Execution<'a> {
     pub setup: EvaluationSetup,
     pub cost: Option<QueryCost>,
     pub work: QueryWork,
+    bound: WorkBound,
     limits: CostLimits,
     permit: Option<QueryPermit>,
     is_heavy: bool,
@@ -62,6 +64,7 @@ impl<'a> Execution<'a> {
             setup,
             cost: None,
             work,
+            bound: WorkBound::default(),
             limits,
             permit: None,
             is_heavy: false,
@@ -78,6 +81,8 @@ impl<'a> Execution<'a> {
             let limits = self.limits.clone();
             limits.check(self.estimate().await).map_err(|text| QueryError::Limit(text.into()))?;
         }
+        self.bound = self.frontend.work_bound(&self.setup.view, self.query);
+        self.setup.is_small = self.bound.is_small(self.frontend.settings.cache_samples_min as f64);
         match self.answer_with_cache(normalized).await {
             Ok(mut response) => {
                 self.frontend.querier.decide_query(self.query, &mut response)?;
@@ -130,7 +135,7 @@ impl<'a> Execution<'a> {
     /// The estimate for this share of the query's work, or 0 if it is known to be small.
     async fn notable_work(&mut self, share: f64) -> f64 {
         let notable = HEAVY_WORK.min(self.frontend.settings.split_samples as f64) / share;
-        let is_small = self.frontend.is_work_below(notable, &self.setup.view, self.query);
+        let is_small = self.frontend.is_work_below(notable, &self.bound);
         if tokio::time::timeout(self.optional_timeout(), is_small).await == Ok(true) {
             return 0.0;
         }

@@ -3,6 +3,8 @@
 //! The version of the data is read before and after the evaluation, and a step is stored only if both agree. An answer
 //! for which a source failed is not stored, even if it is complete: another replica may have other values.
 //!
+//! Versions take a request to each node, like the selects of a small query. So that is answered without the cache.
+//!
 //! Sites send their versions with their rows. So cached steps are first taken on trial, and checked afterwards.
 
 use std::ops::Range;
@@ -26,6 +28,7 @@ pub(crate) const WINDOWS_MAX: usize = 16;
 /// Larger results are joined on the compute pool, bytes.
 const SMALL_BYTES: u64 = 1 << 20;
 
+const SMALL: &str = "the query is small, see --query.cache-min-samples";
 const NO_VERSION: &str = "a sidecar or another endpoint may have data for it, and has given no version";
 
 /// How a query is cached.
@@ -52,13 +55,21 @@ fn hull(ranges: impl Iterator<Item = (i64, i64)>) -> Option<(i64, i64)> {
 
 impl Execution<'_> {
     pub async fn answer_with_cache(&mut self, normalized: &str) -> Result<QueryResponse, QueryError> {
-        let mut plan = match self.cache_plan(normalized).await {
-            Ok(plan) => plan,
-            Err(why) => {
-                self.work.cache.bypassed = Some(why);
-                self.admit(1.0, 0).await?;
-                return self.evaluate_whole().await;
+        let key = match self.cache_key(normalized) {
+            Ok(key) => key,
+            Err(why) => return self.answer_without_cache(why).await,
+        };
+        if self.setup.is_small && !self.frontend.cache.knows(key) {
+            let response = self.answer_without_cache(SMALL).await?;
+            // Other nodes may hold far more of its series than this one.
+            if self.work.stats.samples_queryable >= self.frontend.settings.cache_samples_min {
+                self.frontend.cache.reserve(key);
             }
+            return Ok(response);
+        }
+        let mut plan = match self.cache_plan(key, normalized).await {
+            Ok(plan) => plan,
+            Err(why) => return self.answer_without_cache(&why).await,
         };
         if plan.version.lacks_sites {
             self.setup.version_request = plan.request.for_sites();
@@ -70,6 +81,12 @@ impl Execution<'_> {
             }
             self.work.cache.cached_steps = 0;
         }
+    }
+
+    async fn answer_without_cache(&mut self, why: &str) -> Result<QueryResponse, QueryError> {
+        self.work.cache.bypassed = Some(why.to_owned());
+        self.admit(1.0, 0).await?;
+        self.evaluate_whole().await
     }
 
     /// `None` if the versions of sites have turned out not to allow what was done.
@@ -135,7 +152,8 @@ impl Execution<'_> {
         version.lacks_sites = false;
     }
 
-    async fn cache_plan(&self, normalized: &str) -> Result<CachePlan, String> {
+    /// The key of the query, or why it cannot be cached.
+    fn cache_key(&self, normalized: &str) -> Result<CacheKey, &'static str> {
         let (PreparedQuery { request, plan, params, resolution_ms, .. }, steps) = (self.query, self.steps);
         let obstacles = [
             (self.running.kind != QueryKind::Range || !steps.is_valid(), "only range queries are cached"),
@@ -145,8 +163,16 @@ impl Execution<'_> {
             (self.time_left().is_zero(), "its time is over"),
         ];
         if let Some((_, why)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            return Err(why.to_owned());
+            return Err(why);
         }
+        let aligned =
+            QueryParams { start_ms: steps.start.rem_euclid(steps.step), end_ms: 0, ..params.clone() };
+        let options = (&request.options, resolution_ms, &self.frontend.querier.limits().replica_labels);
+        Ok(CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}")))
+    }
+
+    async fn cache_plan(&self, key: CacheKey, normalized: &str) -> Result<CachePlan, String> {
+        let (PreparedQuery { request, plan, resolution_ms, .. }, steps) = (self.query, self.steps);
         let names_range = ["start()", "end()", "range()"].iter().any(|call| normalized.contains(call));
         let found = plan.step_windows().filter(|_| !names_range).unwrap_or_default();
         let (mut windows, margin) = (found.windows, usize::from(found.has_subquery));
@@ -158,10 +184,6 @@ impl Execution<'_> {
             windows.iter().map(|w| (steps.start.saturating_add(w.0), steps.end.saturating_add(w.1)));
         let range = hull(plan.selects().iter().map(|s| (s.min_time_ms, s.max_time_ms)).chain(of_windows))
             .unwrap_or_default();
-        let aligned =
-            QueryParams { start_ms: steps.start.rem_euclid(steps.step), end_ms: 0, ..params.clone() };
-        let options = (&request.options, resolution_ms, &self.frontend.querier.limits().replica_labels);
-        let key = CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}"));
         let text = xxh3_64(request.query.as_bytes());
         let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
         let (mut version, sites) = self.version(&request).await?;

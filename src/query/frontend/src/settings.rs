@@ -11,6 +11,8 @@ pub struct FrontendSettings {
     pub dir: PathBuf,
     /// Where results are kept.
     pub cache: CacheConfig,
+    /// A query that reads only heads, and fewer samples, is not cached.
+    pub cache_samples_min: u64,
     /// Limits on estimates, for all tenants and for single ones.
     pub limits: koios_tenant::LimitTable,
     /// Headers that name the tenant; the first one that is set counts.

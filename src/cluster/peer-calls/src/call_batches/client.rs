@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -194,6 +195,9 @@ impl CallStreams {
             }
             let (id, (caller, response)) = (stream.last_id + 1, oneshot::channel());
             (stream.last_id, stream.used_ns) = (id, now_ns);
+            // The first batch is counted when the stream is opened.
+            let begins_batch = stream.is_started && stream.queued.calls.is_empty();
+            self.peers.query_requests.fetch_add(u64::from(begins_batch), Ordering::Relaxed);
             stream.queued.calls.push(pb::BatchedCall { id, name: name.to_owned(), body });
             stream.waiting.insert(id, caller);
             return Some((PendingCall { stream: shared.clone(), id }, response));

@@ -119,6 +119,18 @@ impl ResultCache {
         self.memory.lock().get(key, self.clock.mono_ns()).cloned().unwrap_or_default()
     }
 
+    /// Whether a query has a result in memory, or a place for one.
+    pub fn knows(&self, key: CacheKey) -> bool {
+        self.memory.lock().get(key, self.clock.mono_ns()).is_some()
+    }
+
+    /// Notes that the next result of a query is worth keeping.
+    pub fn reserve(&self, key: CacheKey) {
+        if !self.knows(key) {
+            self.memory.lock().insert(key, Vec::new(), size_of::<Extent>() as u64, self.clock.mono_ns());
+        }
+    }
+
     /// The result in memory that has most of these steps.
     pub fn widest(&self, key: CacheKey, steps: Steps) -> Option<Arc<Extent>> {
         self.extents(key).into_iter().max_by_key(|extent| extent.overlap(steps))

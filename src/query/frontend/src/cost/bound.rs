@@ -1,8 +1,9 @@
-//! Tells without a request to any peer that a query is too light for an estimate to be worth making.
+//! Tells without a request to any peer that a query is too light for an estimate or the cache to be worth asking.
 //!
-//! It looks only at the sizes of postings lists. It assumes that peers hold as much as this node, and that a block which is not
+//! It looks only at postings lists. It assumes that peers hold as much as this node, and that a block which is not
 //! open here has no greater share of matching series than those that are.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,9 +11,9 @@ use koios_block::BlockMeta;
 use koios_cluster::ClusterView;
 use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_model::{Matcher, cooperative};
-use koios_query::PreparedQuery;
 use koios_query::samples::sample_reader::resolution_of;
 use koios_query::traits::run_cancellable;
+use koios_query::{PreparedQuery, SelectParams};
 use koios_store::BlockPool;
 
 use super::local::{overlap_ms, share_of};
@@ -23,6 +24,7 @@ use crate::frontend::Frontend;
 const INTERVAL_MIN_MS: f64 = 5_000.0;
 
 /// What a select reads on this node at most.
+#[derive(Clone)]
 struct SelectBound {
     matchers: Vec<Matcher>,
     range: (i64, i64),
@@ -63,35 +65,75 @@ impl SelectBound {
     }
 }
 
+/// What a query reads in the cluster at most, judged by this node.
+#[derive(Clone, Default)]
+pub(crate) struct WorkBound {
+    selects: Vec<SelectBound>,
+    /// How many times as much as on this node is read in heads, and in buckets.
+    heads: f64,
+    buckets: f64,
+    has_endpoints: bool,
+}
+
+impl WorkBound {
+    /// Samples that are decoded and points that are computed.
+    fn work(&self) -> f64 {
+        self.selects.iter().map(|select| select.work(self.heads, self.buckets)).sum()
+    }
+
+    fn reads_blocks(&self) -> bool {
+        self.selects.iter().any(|select| !select.blocks.is_empty())
+    }
+
+    /// Whether only heads are read, for less than this work.
+    pub fn is_small(&self, work: f64) -> bool {
+        !self.has_endpoints && !self.reads_blocks() && self.work() < work
+    }
+}
+
 impl Frontend {
-    /// Whether a query is very likely to decode and compute fewer samples and points than `work`.
-    pub(crate) async fn is_work_below(&self, work: f64, view: &ClusterView, query: &PreparedQuery) -> bool {
-        let data = &self.querier.coordinator().local_querier;
-        let (catalogue, head, mut bounds) = (data.catalogue.load_full(), data.head.time_range(), Vec::new());
-        for select in query.plan.selects() {
-            let range = (select.min_time_ms, select.max_time_ms);
-            let resolution_ms = resolution_of(select, query.resolution_ms);
-            for matchers in self.visible_selects(select, query).into_iter().map(|one| one.matchers) {
-                let cover = catalogue.matching_block_ranges(range, resolution_ms, [&*matchers]);
-                let blocks = cover.keys().map(|id| (catalogue.blocks()[id].clone(), 1.0)).collect();
-                let head_series = data.head.matching_at_most(&matchers) as f64;
-                let (steps, head_samples) =
-                    (steps_of(select, query), head_series * overlap_ms(head, range) / INTERVAL_MIN_MS);
-                bounds.push(SelectBound { matchers, range, steps, head_series, head_samples, blocks });
-            }
-        }
-        let buckets = BTreeSet::from_iter(view.members.values().map(|m| &m.record.bucket)).len() as f64;
+    pub(crate) fn work_bound(&self, view: &ClusterView, query: &PreparedQuery) -> WorkBound {
+        let (coordinator, all) = (self.querier.coordinator(), query.plan.selects());
+        let data = &coordinator.local_querier;
+        let (catalogue, head) = (data.catalogue.load_full(), data.head.time_range());
         // Of the copies in heads, a pushdown reads one.
         let copies = if self.querier.limits().push_down { FACTOR_MAX } else { 1 };
-        let (heads, pool) = ((view.members.len() as f64 / copies as f64).max(1.0), data.block_pool.clone());
-        let is_below =
-            move |all: &[SelectBound]| all.iter().map(|one| one.work(heads, buckets)).sum::<f64>() < work;
-        if is_below(&bounds) || bounds.iter().all(|bound| bound.blocks.is_empty()) {
-            return is_below(&bounds);
+        let mut bound = WorkBound {
+            heads: (view.members.len() as f64 / copies as f64).max(1.0),
+            buckets: BTreeSet::from_iter(view.members.values().map(|m| &m.record.bucket)).len() as f64,
+            ..WorkBound::default()
+        };
+        let small_work = self.settings.cache_samples_min as f64 / bound.heads / all.len() as f64;
+        for select in all {
+            let range @ (mint, maxt) = (select.min_time_ms, select.max_time_ms);
+            let resolution_ms = resolution_of(select, query.resolution_ms);
+            let (steps, samples) = (steps_of(select, query), overlap_ms(head, range) / INTERVAL_MIN_MS);
+            for stored in self.visible_selects(select, query) {
+                let asked = SelectParams { mint, maxt, ..stored };
+                bound.has_endpoints |= coordinator.needs_endpoints(view, &asked);
+                let matchers = asked.matchers;
+                let cover = catalogue.matching_block_ranges(range, resolution_ms, [&*matchers]);
+                let blocks = cover.keys().map(|id| (catalogue.blocks()[id].clone(), 1.0)).collect();
+                // One metric of one target has far fewer series than the metric or the target.
+                let few = (small_work / (steps + samples)) as usize;
+                let head_series = data.series_at_most(Cow::Borrowed(&matchers), few..) as f64;
+                let head_samples = head_series * samples;
+                bound.selects.push(SelectBound { matchers, range, steps, head_series, head_samples, blocks });
+            }
         }
+        bound
+    }
+
+    /// Whether a query is very likely to decode and compute fewer samples and points than `work`.
+    pub(crate) async fn is_work_below(&self, work: f64, bound: &WorkBound) -> bool {
+        if bound.work() < work || !bound.reads_blocks() {
+            return bound.work() < work;
+        }
+        let data = &self.querier.coordinator().local_querier;
+        let (mut bound, pool) = (bound.clone(), data.block_pool.clone());
         let read = run_cancellable(&*data.pool, move |stop| {
-            bounds.iter_mut().take_while(|_| !stop.is_set()).for_each(|bound| bound.read_shares(&pool));
-            is_below(&bounds)
+            bound.selects.iter_mut().take_while(|_| !stop.is_set()).for_each(|one| one.read_shares(&pool));
+            bound.work() < work
         });
         read.await.unwrap_or(false)
     }

@@ -3,7 +3,7 @@
 //! Each node that the query would ask estimates its part (`local`). Copies count as often as they are read. `limits`
 //! refuses queries by the estimate.
 
-mod bound;
+pub mod bound;
 pub mod limits;
 pub mod local;
 

@@ -14,6 +14,8 @@ use crate::request::select_params::SelectParams;
 
 /// Selects of one query that are fetched at the same time.
 const SELECTS_IN_FLIGHT: usize = 4;
+/// The same for a small query, whose selects travel to a peer in one message.
+const SMALL_SELECTS_IN_FLIGHT: usize = 32;
 
 /// What was fetched for a query.
 #[derive(Default)]
@@ -46,7 +48,8 @@ impl Querier {
             let begun_ns = self.clock.mono_ns();
             let fetches =
                 Vec::from_iter(needed.iter().map(|s| self.fetch(run, s, &wants[s.id], parts.as_deref())));
-            let fetched: Vec<_> = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect().await?;
+            let at_once = if run.setup.is_small { SMALL_SELECTS_IN_FLIGHT } else { SELECTS_IN_FLIGHT };
+            let fetched: Vec<_> = stream::iter(fetches).buffered(at_once).try_collect().await?;
             let mut all = FetchedInputs::default();
             all.selects.resize_with(selects.len(), SelectResult::default);
             for (select, input) in needed.into_iter().zip(fetched) {

@@ -59,6 +59,8 @@ pub struct EvaluationSetup {
     pub trace: QueryTrace,
     /// Whether free processors may help.
     pub is_parallel: bool,
+    /// Whether it is likely to read only heads, and few samples.
+    pub is_small: bool,
     /// Into how many shards an aggregation is divided where it can be.
     pub shards: usize,
     /// For a query that gives way to others.
@@ -198,6 +200,7 @@ impl Querier {
             requester: Requester::new(Purpose::Other, 0),
             trace,
             is_parallel: true,
+            is_small: false,
             shards: 1,
             heavy: None,
             version_request: Vec::new(),

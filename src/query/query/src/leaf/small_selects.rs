@@ -102,7 +102,7 @@ impl LocalQuerier {
     }
 
     /// An upper bound of the matching series in the head. If that by single matchers is within `unclear`, a closer one is tried.
-    pub(super) fn series_at_most(
+    pub fn series_at_most(
         &self,
         mut matchers: Cow<'_, [Matcher]>,
         unclear: impl RangeBounds<usize>,
