@@ -283,6 +283,10 @@ async fn a_node_that_is_forgotten_without_a_request_is_recorded() {
     let first = spec("n0");
     let mut nodes = [first.start(), spec("n1").join(&first).start(), spec("n2").join(&first).start()];
     all_ready(&nodes).await;
+    // A node that was ready alone for a moment may have the last copy of something, and would not be forgotten.
+    for api in nodes.iter().map(Node::api) {
+        until("two copies", TIMEOUT, || api.has_two_copies()).await;
+    }
     nodes[2].kill();
     let forgotten =
         entry(&nodes[0], "", json!({ "action": "forget", "what": "name=n2", "result": "done" })).await;
