@@ -56,7 +56,14 @@ async fn a_router_passes_requests_to_a_cluster_that_loses_a_node() {
         until_equal((), async || node.api().all_ready(3).await.and(node.api().has_two_copies().await)).await;
     }
     router.ready().await;
-    until_status(204, &sample(1.0), writes).await;
+    // The third copy is written after the response. A node that lacks it would store the other value.
+    for node in &nodes {
+        until_equal(1.0, async || {
+            until_status(204, &sample(1.0), writes).await;
+            node.api().metric("prometheus_tsdb_head_series").await
+        })
+        .await;
+    }
     until_status(400, &sample(2.0), writes).await;
     assert_eq!(Push::snappy(V2, b"\x22\x00").to(writes).await.unwrap().written, [Some(0); 3]);
 
