@@ -1,6 +1,6 @@
 //! Simulates thousands of small clusters with faults: the promises P1 to P9 hold, and planted bugs are found.
 //!
-//! A failing seed is printed with its faults; `KOIOS_SIM_SEED=n` runs that one alone. Seeds 1 to 150 are tried, 1 to
+//! A failing seed is printed with its faults; `KOIOS_SIM_SEED=n` runs that one alone. Seeds 1 to 500 are tried, 1 to
 //! 2,000 with `KOIOS_TEST_ALL_CASES=1`. `KOIOS_SIM_SEEDS` sets another number, `KOIOS_SIM_FROM` another first one.
 
 use std::io::Write as _;
@@ -22,7 +22,7 @@ fn all_cases() -> bool {
 
 /// Seeds for each shape of a cluster in the tests of one kind of fault.
 fn sweep_seeds() -> u64 {
-    if all_cases() { 15 } else { 3 }
+    if all_cases() { 15 } else { 5 }
 }
 
 fn tell(o: &Outcome) -> String {
@@ -74,7 +74,7 @@ fn promises_hold_under_faults() {
         return;
     }
     let from = number("KOIOS_SIM_FROM").unwrap_or(1);
-    let seeds = number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 2_000 } else { 150 });
+    let seeds = number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 2_000 } else { 500 });
     let (failed, counts) = all(from..from + seeds);
     // Not `println!`, whose output is hidden when the test passes.
     let _ = writeln!(std::io::stderr(), "ran {seeds} seeds: {counts:?}");
@@ -118,7 +118,7 @@ fn what_one_node_alone_has_scraped_or_imported_is_copied_or_reported() {
 fn losses_are_repaired_or_reported() {
     let mut all = Counts::default();
     let from = number("KOIOS_SIM_FROM").unwrap_or(1);
-    let seeds = number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 1_000 } else { 60 });
+    let seeds = number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 1_000 } else { 200 });
     let outcomes = (from..from + seeds).map(|seed| with_losses(seed, seed.is_multiple_of(4)));
     let failed = Vec::from_iter(
         outcomes.inspect(|o| all.add(o.counts)).filter(|o| !o.violations.is_empty()).map(|o| tell(&o)),
@@ -337,7 +337,7 @@ mod shared_documents {
 #[test]
 fn changes_of_jobs_store_no_target_twice_and_leave_none_out() {
     let first = number("KOIOS_SIM_FROM").unwrap_or(1);
-    let seeds = first..first + number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 1_000 } else { 60 });
+    let seeds = first..first + number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 1_000 } else { 200 });
     let results = Vec::from_iter(seeds.map(|seed| (seed, koios_simulator::job_changes::run(seed))));
     let failed =
         Vec::from_iter(results.iter().filter_map(|(seed, result)| Some((seed, result.as_ref().err()?))));
