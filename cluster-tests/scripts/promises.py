@@ -31,6 +31,7 @@ from pathlib import Path
 
 from probes import now, wait_for
 from promise_checks.cluster import Node, clean_up, nodes, run
+from promise_checks.dashboards import watch_dashboards
 from promise_checks.ending import check_end
 from promise_checks.faults import FAULTS, HARSH, disturb
 from promise_checks.machine import build_library
@@ -43,6 +44,7 @@ from promise_checks.writers import push_fresh, push_late, push_pair, push_steady
 from servers import KOIOS
 
 ZONES = {2: "aa", 3: "aaa", 5: "aabbc"}  # By the number of nodes.
+COUNTED = (*(f"koios_query_{name}" for name in ["pushdown_f", "fragments_skipped", "frontend_cached", "leased"]), "koios_ha_failovers")
 
 
 def parse_arguments() -> None:
@@ -101,7 +103,7 @@ def load_and_disturb() -> int:
         sys.exit(f"the targets are not scraped; see {ARGS.out}")
     time.sleep(2 * SCRAPE / 1000)
     state.began = now()
-    readers = [thread(read, ARGS.seed * 10 + i) for i in range(4)]
+    readers = [thread(read, ARGS.seed * 10 + i) for i in range(4)] + [thread(watch_dashboards, ARGS.seed)]
     disturb()
     time.sleep(12)
     state.fault, state.strict = "at the end", False
@@ -118,9 +120,7 @@ def report() -> bool:
     """Prints all counts and verdicts. Returns whether a check has failed."""
     for node in nodes:
         for line in node.call("/metrics")[1].decode().splitlines():
-            if line.startswith(
-                ("koios_query_pushdown_f", "koios_query_fragments_skipped", "koios_query_frontend_cached", "koios_ha_failovers")
-            ):
+            if line.startswith(COUNTED):
                 counts[line.split()[0]] += int(float(line.split()[1]))
     for name, count in sorted(counts.items()):
         print(f"{count:8} {name}")

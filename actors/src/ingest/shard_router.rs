@@ -18,9 +18,9 @@ use koios_heads::{ExemplarWrite, ExemplarWriteResult, IngestError, ShardAffinity
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, METRIC_NAME, ReplicaSlot};
 use koios_node_storage::HeadShards;
-use koios_query::OldSamples;
+use koios_query::{Coordinator, OldSamples, TargetLeases};
 use koios_runtime::AskError;
-use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion, SeriesKey, WalSyncer};
+use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion, SampleEntry, SeriesKey, WalSyncer};
 
 use super::GetWalSyncer;
 use super::shard::{Append, AppendExemplars, AppendMetadata, AwaitAppends, DeleteSamples, ShardActor};
@@ -28,6 +28,10 @@ use crate::actix_ext::Mailbox;
 
 /// Longest wait until a shard has stored and synced a batch.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn new_series(entry: &SampleEntry) -> Option<&Labels> {
+    if let SeriesKey::New(_, labels) = &entry.series { Some(labels) } else { None }
+}
 
 /// Routes writes to the shards of this node.
 #[derive(Clone)]
@@ -41,15 +45,14 @@ pub struct ShardRouter {
     epochs: Arc<AppendEpochs>,
     series_notice: Arc<ArcSwapOption<String>>,
     storage_error: Arc<ArcSwapOption<String>>,
-    old_samples: Arc<OnceLock<Arc<OldSamples>>>,
+    promises: Arc<OnceLock<(Arc<OldSamples>, Arc<TargetLeases>)>>,
     start_timestamps: bool,
 }
 
 impl ShardRouter {
     /// A router over the shards of this node, in the order of their numbers.
     pub fn new(shards: Vec<Mailbox<ShardActor>>) -> Self {
-        let (origins, failures, closed, epochs, series_notice, storage_error, old_samples) =
-            Default::default();
+        let (origins, failures, closed, epochs, series_notice, storage_error, promises) = Default::default();
         Self {
             origins,
             failures,
@@ -58,14 +61,14 @@ impl ShardRouter {
             epochs,
             series_notice,
             storage_error,
-            old_samples,
+            promises,
             start_timestamps: false,
         }
     }
 
-    /// Has pushed samples that are older than gossip says announced to peers. Call it once.
-    pub fn announce_old_samples(&self, old_samples: Arc<OldSamples>) {
-        let _ = self.old_samples.set(old_samples);
+    /// Has a pushed write wait until no peer leaves this node out of queries for its samples. Call it once.
+    pub fn keep_promises_of(&self, coordinator: &Coordinator) {
+        let _ = self.promises.set((coordinator.old_samples.clone(), coordinator.target_leases.clone()));
     }
 
     /// Sets whether the shards store start timestamps.
@@ -179,23 +182,26 @@ impl ShardWriter for ShardRouter {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
         let _running = self.epochs.begin(oldest, newest);
+        // Nobody is told of a scrape, so it does not wait.
+        let promises = self.promises.get().filter(|_| affinity == ShardAffinity::BySeries);
+        let leased_until = promises.filter(|_| has_labels).map_or(0, |(_, leases)| {
+            leases.record(parts.iter().flat_map(|(batch, _)| &batch.entries).filter_map(new_series))
+        });
         let mut written = WriteResult { ids: vec![None; if has_labels { len } else { 0 }], rejected };
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (mut batch, positions))| async move {
                 batch.is_pushed = affinity == ShardAffinity::BySeries;
                 batch.names_scraped_series = has_labels && !batch.is_pushed;
-                for entry in batch.entries.iter().take_while(|_| has_labels) {
-                    if let SeriesKey::New(_, labels) = &entry.series {
-                        self.origins.record_series(labels, batch.is_pushed);
-                    }
+                for labels in batch.entries.iter().take_while(|_| has_labels).filter_map(new_series) {
+                    self.origins.record_series(labels, batch.is_pushed);
                 }
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
             },
         );
         let responses = join_all(requests).await;
-        // Nobody is told of a scrape, so it does not wait.
-        if let Some(old_samples) = self.old_samples.get().filter(|_| affinity == ShardAffinity::BySeries) {
+        if let Some((old_samples, leases)) = promises {
             old_samples.announce(oldest).await;
+            leases.wait(leased_until).await;
         }
         for (shard, positions, response) in responses {
             if let Ok(Err(IngestError::Storage(why))) = &response {

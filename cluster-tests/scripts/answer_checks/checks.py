@@ -11,7 +11,7 @@ from answer_checks.grammar import GRAMMAR, SCRAPED_GRAMMAR, expand
 from answer_checks.lab import Lab, counts
 from answer_checks.query import Query, duration
 from answer_checks.server import NO_STORE, Server
-from answer_checks.shapes import MINUTE
+from answer_checks.shapes import MINUTE, PODS
 from probes import Json, Problem, now
 
 
@@ -99,6 +99,16 @@ class Checks:
         self.lab.any_node().ask(
             *query._replace(end=end + 9 * panel.step).request()
         )  # The cache gets steps whose samples are still to come.
+
+    def check_dashboard(self) -> None:
+        """So many queries for one instance that the second node, which caches no small query, leaves other nodes out."""
+        node, rng, end = self.lab.nodes[1], self.lab.rng, self.lab.present
+        host, start = f"{{instance='host{rng.randrange(PODS // 4)}:0'}}", max(self.lab.start, end - rng.choice([10_000, MINUTE, 9 * MINUTE]))
+        texts = [f"up{host}", f"odd_value{host}", f"rate(container_cpu_seconds_total{host}[10s])", f"pod_info{host} / on () group_left up{host}"]
+        queries = [Query(text, start, end, step, 20_000) for text in texts for step in (2000, 3000, 5000, 7000)]
+        answers = [node.ask(*query.request()) for query in queries if node.process]
+        for query, got in list(zip(queries, answers, strict=False))[-6:]:
+            self.judge("dashboard against Koios", self.against_koios, node, query, got)
 
     def check_past(self) -> None:
         """While all nodes run, old steps keep their values. The copies of a scrape are equal, so it does not matter which one is read."""

@@ -119,6 +119,7 @@ class Run:
             self.disturb(turn)
             # Later turns get more.
             due = self.lab.rng.choices(checks, k=math.ceil(self.lab.args.queries * len(checks) / 10 * turn / sum(range(self.turns))))
+            due += [self.checks.check_dashboard] * (turn % 2 and "scraped" in self.lab.traits)
             due += [self.checks.check_past] * (turn % 15 == 5 and "scraped" in self.lab.traits)
             due += [self.checks.check_rules] * (turn == TURNS - 1 and self.lab.is_comparable and "tenant" not in self.lab.traits)
             for check in due if self.lab.nodes else []:

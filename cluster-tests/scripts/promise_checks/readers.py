@@ -131,11 +131,11 @@ def check_rate(node: Node, rng: random.Random) -> None:
         verdict("the rate of a counter is its slope", wrong and f"{what} at {t - T0}: not {SLOPE}, but {wrong}")
 
 
-def check_scraped_raw(node: Node, _rng: random.Random) -> None:
-    began = now()
-    if data := node.ask("query", {"query": "scraped_tick[1h]", "time": began / 1000}):
+def check_scraped_raw(node: Node, _rng: random.Random, only: str = "") -> None:
+    began, query = now(), f'scraped_tick{{instance="{only}"}}[20m]' if only else "scraped_tick[1h]"
+    if data := node.ask("query", {"query": query, "time": began / 1000}):
         found = {dict(labels)["instance"]: values for labels, values in rows(data).items()}
-        for target, phase in phases.items():
+        for target, phase in [(only, phases[only])] if only else phases.items():
             got = found.get(target, {})
             lost = [k for k in scrapes(target, state.began, began, began)[0] if T0 + phase + k * SCRAPE not in got]
             wrong = [(t - T0, k) for t, k in got.items() if t != T0 + phase + k * SCRAPE]

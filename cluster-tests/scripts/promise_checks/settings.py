@@ -28,6 +28,7 @@ def configure(has_extra: bool) -> None:
 
     rules = [
         {"record": "pushed:count", "expr": "count(pushed_total)"},
+        {"record": "recorded_tick", "expr": "scraped_tick"},
         {"alert": "Always", "expr": "count(scraped_tick) > 0", "for": "4s"},
         {"alert": "Never", "expr": f"count(scraped_tick) != {TARGETS} or count(pushed_total) != 320"},
         {"alert": "Fresh", "expr": 'pushed_fresh{id=~".*[05]"}'},

@@ -107,8 +107,9 @@ const QUERY_MODULES: &[(&str, &[&str])] = &[
     ("traits", &["request"]),
     ("stats", &["request"]),
     ("old_samples", &["traits"]),
+    ("target_leases", &["request"]),
     ("leaf", &["samples", "request", "traits", "stats", "old_samples"]),
-    ("coordinator", &["samples", "request", "traits", "stats", "old_samples", "leaf"]),
+    ("coordinator", &["samples", "request", "traits", "stats", "old_samples", "target_leases", "leaf"]),
     ("thanos", &["samples", "request", "coordinator"]),
 ];
 

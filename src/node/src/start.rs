@@ -181,7 +181,7 @@ impl RunningNode {
     fn start_servers(&self, web: Vec<(TcpListener, bool)>, grpc: TcpListener) -> Result<NodeServers, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
         let (querier, peers) = components.queries.open_querier(settings, gossip, components);
-        components.ingest.router.announce_old_samples(querier.coordinator().old_samples.clone());
+        components.ingest.router.keep_promises_of(querier.coordinator());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
         koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
@@ -316,6 +316,7 @@ impl RunningNode {
         let (parts, calls) =
             (components.queries.local_querier(settings, components), components.cluster.calls.clone());
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
+        state.querier.coordinator().target_leases.register(&calls);
         queries.register_small_selects(&calls, state.querier.coordinator().old_samples.clone());
         state.frontend.register(&calls, queries.clone());
         let service = PeerService {

@@ -2,7 +2,7 @@
 //!
 //! The headers, the message and the end of a gRPC call come from other tasks than that of the connection, which would send
 //! each by itself. Every segment costs a system call and wakes the peer, and that is most of the cost of a small call. So a
-//! flush first lets the other ready tasks of its thread run. It waits for no timer.
+//! flush first lets the other ready tasks of its thread run. It waits for no timer. A message on an open stream is sent at once.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -14,6 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const HELD_BYTES_MAX: usize = 16 << 10;
 /// How often other tasks may run before the same bytes are sent.
 const YIELDS_MAX: u8 = 3;
+/// The position of the type in a frame, and the type of DATA (RFC 9113, 4.1 and 6.1).
+const FRAME_TYPE_AT: usize = 3;
+const DATA_FRAME: u8 = 0;
 
 /// A stream that sends what was written only when it is flushed.
 pub struct CoalescingStream<S> {
@@ -81,7 +84,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.held.len() > self.held_before && self.yields < YIELDS_MAX {
+        let is_message = self.held.get(FRAME_TYPE_AT) == Some(&DATA_FRAME);
+        if !is_message && self.held.len() > self.held_before && self.yields < YIELDS_MAX {
             (self.held_before, self.yields) = (self.held.len(), self.yields + 1);
             // Its first poll has this task woken after the others.
             ready!(pin!(tokio::task::yield_now()).poll(cx));
@@ -116,6 +120,14 @@ mod tests {
             stream.flush().now_or_never().unwrap().unwrap();
             assert_eq!(far.read(&mut received).await.unwrap(), usize::from(pieces));
         }
+    }
+
+    #[tokio::test]
+    async fn a_message_without_headers_does_not_wait() {
+        let (near, _far) = duplex(100);
+        let mut stream = CoalescingStream::new(near);
+        stream.write_all(&[0, 0, 0, DATA_FRAME, 0, 0, 0, 0, 1]).await.unwrap();
+        assert!(stream.flush().now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -216,6 +216,7 @@ impl QueryComponents {
                 local.head.clone(),
                 clock.clone(),
             ),
+            target_leases: koios_query::TargetLeases::new(gossip.subscribe(), clock.clone()),
             local_querier: local,
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.runtime.clock.clone(), k.query.hedging)),

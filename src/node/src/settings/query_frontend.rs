@@ -22,7 +22,7 @@ pub struct FrontendArgs {
     /// Disk space for cached query results, which then outlast a restart.
     #[arg(long = "query.cache-disk-size", default_value = "0", value_name = "SIZE", value_parser = parse_size)]
     result_cache_disk_bytes: u64,
-    /// Queries that read no block and fewer samples are not cached, because that would cost more than their answer.
+    /// Queries that read fewer samples are not cached, because that would cost more than their answer.
     #[arg(long = "query.cache-min-samples", default_value = "2e5", value_name = "N", value_parser = crate::settings::cli::count)]
     cache_samples_min: u64,
     /// File with a response cache in Thanos' format: IN-MEMORY, MEMCACHED or REDIS.

@@ -82,7 +82,8 @@ impl<'a> Execution<'a> {
             limits.check(self.estimate().await).map_err(|text| QueryError::Limit(text.into()))?;
         }
         self.bound = self.frontend.work_bound(&self.setup.view, self.query);
-        self.setup.is_small = self.bound.is_small(self.frontend.settings.cache_samples_min as f64);
+        let is_small = tokio::time::timeout(self.optional_timeout(), self.frontend.is_small(&mut self.bound));
+        self.setup.is_small = is_small.await == Ok(true);
         match self.answer_with_cache(normalized).await {
             Ok(mut response) => {
                 self.frontend.querier.decide_query(self.query, &mut response)?;
@@ -135,8 +136,10 @@ impl<'a> Execution<'a> {
     /// The estimate for this share of the query's work, or 0 if it is known to be small.
     async fn notable_work(&mut self, share: f64) -> f64 {
         let notable = HEAVY_WORK.min(self.frontend.settings.split_samples as f64) / share;
-        let is_small = self.frontend.is_work_below(notable, &self.bound);
-        if tokio::time::timeout(self.optional_timeout(), is_small).await == Ok(true) {
+        let timeout = self.optional_timeout();
+        if tokio::time::timeout(timeout, self.frontend.is_work_below(notable, &mut self.bound)).await
+            == Ok(true)
+        {
             return 0.0;
         }
         self.estimate().await.work * share

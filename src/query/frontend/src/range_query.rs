@@ -86,6 +86,9 @@ impl Execution<'_> {
     async fn answer_without_cache(&mut self, why: &str) -> Result<QueryResponse, QueryError> {
         self.work.cache.bypassed = Some(why.to_owned());
         self.admit(1.0, 0).await?;
+        if self.setup.is_small {
+            self.setup.spared = self.frontend.querier.spared_nodes(&self.setup.view, self.query);
+        }
         self.evaluate_whole().await
     }
 

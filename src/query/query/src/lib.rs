@@ -2,7 +2,7 @@
 //!
 //! Data flows one way: HTTP, rules and the adapters to Thanos (`thanos`) call the coordinator (`coordinator`), which asks the
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
-//! `old_samples` corrects the time ranges of heads. Levels beside and above are reached through `traits`.
+//! `old_samples` corrects the time ranges of heads, and `target_leases` lets peers leave this node out. Levels beside and above are reached through `traits`.
 //!
 //! PromQL semantics are in the crate `promql`, and block formats in `block`. Entry points return boxed futures, because each
 //! calling crate would compile those of an `async fn` again.
@@ -16,6 +16,7 @@ pub mod old_samples;
 pub mod request;
 pub mod samples;
 pub mod stats;
+pub mod target_leases;
 #[cfg(test)]
 mod testing;
 pub mod thanos;
@@ -49,4 +50,5 @@ pub use request::thresholds::{Thresholds, Work};
 pub use samples::replica_labels::ReplicaLabels;
 pub use samples::sample_reader::SampleReader;
 pub use stats::{CoordinatorStats, ServedStats};
+pub use target_leases::TargetLeases;
 pub use traits::{CpuPool, FoundSeries, HeadError, HeadReader, QueryAdmission, QueryPermit};

@@ -18,6 +18,8 @@ pub struct CoordinatorStats {
     pub self_reads: AtomicU64,
     /// Fragments that were requested again in shards, because the node asked for it.
     pub split: AtomicU64,
+    /// Queries for one instance that leases covered.
+    pub leased: AtomicU64,
     /// Parts of queries that other nodes evaluated.
     pub pushed: AtomicU64,
     /// Parts that could have been pushed down, and were not in the end.

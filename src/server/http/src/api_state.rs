@@ -255,13 +255,13 @@ impl ApiState {
         self.on_network(work).await?.map_err(Into::into)
     }
 
-    /// `run_on_network` for a query. Without peers a small one never waits, so it changes its thread only when it does.
+    /// `run_on_network` for a query. A small one that needs no peer never waits, so it changes its thread only when it does.
     pub(crate) async fn run_query<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, koios_query::QueryError>> + Send + 'static,
     ) -> Result<T, ApiError> {
         let mut work = Box::pin(work);
-        if self.querier.view().members.len() == 1 && !koios_scheduler::gives_way() {
+        if !koios_scheduler::gives_way() {
             let _entered = self.net.enter();
             if let Some(result) = AssertUnwindSafe(&mut work).catch_unwind().now_or_never() {
                 return result.map_err(|_| ApiError::internal(PANICKED))?.map_err(Into::into);

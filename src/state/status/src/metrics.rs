@@ -68,6 +68,11 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
             &stats.partial,
         ),
         (
+            "koios_query_leased_total",
+            "Total number of queries for one instance that were sent only to the nodes that it needs.",
+            &stats.leased,
+        ),
+        (
             "koios_query_peer_requests_total",
             "Total number of requests that queries sent to peers. Calls that travel together count once.",
             &querier.coordinator().peers.query_requests,

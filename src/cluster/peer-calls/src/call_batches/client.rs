@@ -135,9 +135,17 @@ impl Drop for EndOnDrop {
 }
 
 impl CallStreams {
+    /// Largest response, bytes.
+    pub const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
     /// Without open streams. Their responses are read on `net`.
     pub fn new(peers: Arc<PeerClients>, clock: Arc<dyn Clock>, net: Handle) -> Self {
         Self { peers, clock, net, streams: Mutex::default() }
+    }
+
+    /// The runtime for calls that belong to no request.
+    pub fn net(&self) -> &Handle {
+        &self.net
     }
 
     /// Calls the handler of `C` on `node`. `None` means that the call has to be sent in the usual way; the handler may

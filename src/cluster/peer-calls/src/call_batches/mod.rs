@@ -14,5 +14,3 @@ pub(crate) use server::serve;
 const CALLS_MAX: usize = 512;
 /// Largest request, bytes. `CALLS_MAX` of them fit into one message.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// Largest response, bytes.
-const RESPONSE_BYTES_MAX: usize = 256 << 10;

@@ -11,7 +11,7 @@ use futures::{FutureExt, StreamExt};
 use koios_proto::peer as pb;
 use tonic::{Status, Streaming};
 
-use super::{CALLS_MAX, RESPONSE_BYTES_MAX};
+use super::{CALLS_MAX, CallStreams};
 use crate::registry::PeerCalls;
 use crate::server::Replies;
 
@@ -73,7 +73,7 @@ impl ServedStream {
             }
             let calls = self.calls.clone();
             let (answer, abort) = abortable(async move { calls.answer(&name, body).await.ok() });
-            let is_small = |body: &Vec<u8>| body.len() <= RESPONSE_BYTES_MAX;
+            let is_small = |body: &Vec<u8>| body.len() <= CallStreams::RESPONSE_BYTES_MAX;
             self.running.push(answer.map(move |body| (id, body.ok().flatten().filter(is_small))).boxed());
             self.aborts.insert(id, abort);
         }

@@ -22,6 +22,8 @@ use crate::frontend::Frontend;
 
 /// Few series have samples more often, milliseconds.
 const INTERVAL_MIN_MS: f64 = 5_000.0;
+/// Finding a series in a block takes about as long as decoding this many samples.
+const BLOCK_WORK: f64 = 2_000.0;
 
 /// What a select reads on this node at most.
 #[derive(Clone)]
@@ -73,6 +75,8 @@ pub(crate) struct WorkBound {
     heads: f64,
     buckets: f64,
     has_endpoints: bool,
+    /// Whether the shares of the blocks were read.
+    has_shares: bool,
 }
 
 impl WorkBound {
@@ -85,9 +89,10 @@ impl WorkBound {
         self.selects.iter().any(|select| !select.blocks.is_empty())
     }
 
-    /// Whether only heads are read, for less than this work.
-    pub fn is_small(&self, work: f64) -> bool {
-        !self.has_endpoints && !self.reads_blocks() && self.work() < work
+    /// The work in heads, and that of finding the series in each block.
+    fn least_work(&self) -> f64 {
+        let of_heads = |select: &SelectBound| select.head_samples + select.head_series * select.steps;
+        self.selects.iter().map(|s| self.heads * of_heads(s) + s.blocks.len() as f64 * BLOCK_WORK).sum()
     }
 }
 
@@ -124,17 +129,29 @@ impl Frontend {
         bound
     }
 
-    /// Whether a query is very likely to decode and compute fewer samples and points than `work`.
-    pub(crate) async fn is_work_below(&self, work: f64, bound: &WorkBound) -> bool {
-        if bound.work() < work || !bound.reads_blocks() {
-            return bound.work() < work;
+    /// Whether a query costs less than asking the cache.
+    pub(crate) async fn is_small(&self, bound: &mut WorkBound) -> bool {
+        let work = self.settings.cache_samples_min as f64;
+        !bound.has_endpoints && bound.least_work() < work && self.is_work_below(work, bound).await
+    }
+
+    /// Whether a query is very likely to decode and compute fewer samples and points than `work`. Lowers the bound if needed.
+    pub(crate) async fn is_work_below(&self, work: f64, bound: &mut WorkBound) -> bool {
+        if bound.work() >= work && bound.reads_blocks() && !bound.has_shares {
+            let data = &self.querier.coordinator().local_querier;
+            let (mut lower, pool) =
+                (WorkBound { has_shares: true, ..bound.clone() }, data.block_pool.clone());
+            let read = run_cancellable(&*data.pool, move |stop| {
+                lower
+                    .selects
+                    .iter_mut()
+                    .take_while(|_| !stop.is_set())
+                    .for_each(|one| one.read_shares(&pool));
+                lower
+            });
+            let Ok(lower) = read.await else { return false };
+            *bound = lower;
         }
-        let data = &self.querier.coordinator().local_querier;
-        let (mut bound, pool) = (bound.clone(), data.block_pool.clone());
-        let read = run_cancellable(&*data.pool, move |stop| {
-            bound.selects.iter_mut().take_while(|_| !stop.is_set()).for_each(|one| one.read_shares(&pool));
-            bound.work() < work
-        });
-        read.await.unwrap_or(false)
+        bound.work() < work
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
-use koios_store::{BlockRanges, BucketIssue, CatalogueView};
+use koios_store::{BlockRanges, BucketIssue, CatalogueView, ExternalLabelMode};
 
 use crate::coordinator::completeness::{AbsentNode, concerns, missing_ranges};
 use crate::coordinator::fragment_plan;
@@ -22,6 +22,7 @@ use crate::request::fragment::{
 };
 use crate::request::missing_range::{MissingRange, Remedy, join_ranges};
 use crate::request::select_params::SelectParams;
+use crate::request::spared_nodes::SparedNodes;
 
 /// Rounds of requests before the coordinator reads blocks itself.
 pub const ROUNDS_MAX: usize = 3;
@@ -51,6 +52,13 @@ impl SelectParams {
             label_mode: self.label_mode,
             timeout: self.deadline.time_left(),
         }
+    }
+
+    /// `spared`, if it holds for the series that this select reads, of these nodes.
+    fn spared_nodes(&self, view: &ClusterView) -> Option<&SparedNodes> {
+        let is_plain = !self.exclude_local && self.label_mode == ExternalLabelMode::WithoutClusterLabels;
+        let spared = self.spared.as_deref().filter(|_| is_plain && self.needed.is_empty())?;
+        (spared.covers(&self.matchers, (self.mint, self.maxt)) && spared.fits(view)).then_some(spared)
     }
 
     fn block_ranges(&self, catalogue: &CatalogueView) -> BlockRanges {
@@ -131,6 +139,8 @@ pub struct FragmentScheduler {
     tried: HashMap<BlockId, BTreeSet<String>>,
     buckets: BTreeMap<String, BTreeSet<String>>,
     open_buckets: BTreeSet<String>,
+    /// Requests of the plan that are sent only if a node fails.
+    spared: FragmentRequests,
 }
 
 impl FragmentScheduler {
@@ -142,7 +152,9 @@ impl FragmentScheduler {
         ejected: &dyn Fn(&Member) -> bool,
     ) -> (Self, FragmentRequests) {
         let cover = select.block_ranges(&catalogue);
-        let blocks: Vec<BlockId> = cover.keys().copied().collect();
+        let spared = select.spared_nodes(view);
+        let (copies, blocks): (Vec<BlockId>, Vec<BlockId>) =
+            cover.keys().partition(|id| spared.is_some_and(|s| s.spares_block(&catalogue.blocks()[*id])));
         let first =
             fragment_plan::plan_fragments(view, &catalogue, &blocks, ejected, (select.mint, select.maxt));
         let requests_of = |f: fragment_plan::NodeFragment| {
@@ -152,13 +164,18 @@ impl FragmentScheduler {
                 select.peer_fragments(&catalogue, &cover, f)
             }
         };
-        let questions = first.fragments.into_iter().flat_map(requests_of).collect();
+        let all = first.fragments.into_iter().flat_map(requests_of);
+        let (mut spared, questions): (FragmentRequests, _) =
+            all.partition(|(node, scope)| spared.is_some_and(|s| s.spares(node, scope)));
+        if let Some(me) = view.local_member() {
+            spared.extend(select.block_fragments(&cover, copies).into_iter().map(|s| (me.clone(), s)));
+        }
         let rounds = Self {
             view: view.clone(),
             select: select.clone(),
             catalogue,
+            asked_for: cover.keys().copied().collect(),
             cover,
-            asked_for: blocks.into_iter().collect(),
             moved: BTreeSet::new(),
             round: 0,
             absent: first.absent,
@@ -168,6 +185,7 @@ impl FragmentScheduler {
             tried: HashMap::new(),
             buckets: BTreeMap::new(),
             open_buckets: BTreeSet::new(),
+            spared,
         };
         (rounds, questions)
     }
@@ -233,7 +251,9 @@ impl FragmentScheduler {
     ) -> FragmentRequests {
         self.round += 1;
         let now = catalogue();
+        let has_failed = !self.silent.is_empty() || !self.buckets.is_empty();
         let mut questions = self.retry_fragments(&now, ejected);
+        questions.extend(self.spared.extract_if(.., |_| has_failed));
         if questions.is_empty() {
             questions = self.new_block_fragments(now);
         }

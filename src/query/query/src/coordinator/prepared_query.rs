@@ -18,6 +18,7 @@ use crate::request::missing_range::MissingRange;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::QueryOptions;
 use crate::request::query_trace::QueryTrace;
+use crate::request::spared_nodes::SparedNodes;
 use crate::request::thresholds::Work;
 
 /// A query that was parsed and planned.
@@ -59,8 +60,10 @@ pub struct EvaluationSetup {
     pub trace: QueryTrace,
     /// Whether free processors may help.
     pub is_parallel: bool,
-    /// Whether it is likely to read only heads, and few samples.
+    /// Whether it is likely to read few samples.
     pub is_small: bool,
+    /// From `Querier::spared_nodes`.
+    pub spared: Option<Arc<SparedNodes>>,
     /// Into how many shards an aggregation is divided where it can be.
     pub shards: usize,
     /// For a query that gives way to others.
@@ -201,6 +204,7 @@ impl Querier {
             trace,
             is_parallel: true,
             is_small: false,
+            spared: None,
             shards: 1,
             heavy: None,
             version_request: Vec::new(),

@@ -125,6 +125,7 @@ pub struct Querier {
     pub(super) tenancy: Option<Arc<Tenancy>>,
     pub(super) parsed_memory: Arc<koios_tenant::SharedCapacity>,
     pub(super) open_batches: super::shared_selects::OpenBatches,
+    pub(super) demands: super::target_routing::Demands,
     pub(super) usage: koios_metric_usage::MetricUsage,
 }
 
@@ -150,6 +151,7 @@ impl Querier {
             tenancy: None,
             parsed_memory,
             open_batches: Default::default(),
+            demands: Default::default(),
             usage: Default::default(),
         }
     }
@@ -312,7 +314,8 @@ impl Querier {
             if push_down && !self.coordinator.endpoints.is_empty() {
                 sites = Box::pin(self.evaluate_at_sites(run, &mut wants)).await?.unwrap_or_default();
             }
-            let parts = (push_down && !run.is_alone()).then(|| run.plan.pushdown_parts());
+            let asks_few = run.is_alone() || run.setup.spared.is_some();
+            let parts = (push_down && !asks_few).then(|| run.plan.pushdown_parts());
             let is_needed = |id: usize| sites.rows.is_empty() || sites.partitioning.is_outside[id];
             let inputs = self.fetch_inputs(run, &wants, &is_needed, parts).await?;
             Ok::<_, QueryError>((inputs, sites, wants))
@@ -440,6 +443,8 @@ impl Querier {
                 }
                 .for_select(&run.plan, s, run.params.lookback_ms, max_resolution_ms),
                 hints: s.hints.clone(),
+                is_small: run.setup.is_small,
+                spared: run.setup.spared.clone(),
                 exclude_local: run.exclude_local,
                 outside: run.options.endpoint_options(),
                 pending: run.pending.clone(),

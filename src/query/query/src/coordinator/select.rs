@@ -35,6 +35,7 @@ use crate::samples::merge::{MergedList, MergedSeries};
 use crate::samples::sample_reader::SampleReader;
 use crate::samples::selected_series::{SelectedSeries, SeriesContent};
 use crate::stats::{CoordinatorStats, count};
+use crate::target_leases::TargetLeases;
 use crate::traits::run_on_pool;
 use koios_peer_calls::{CallError, CallStreams, PeerClients};
 use koios_scheduler::Deadline;
@@ -84,6 +85,8 @@ pub struct Coordinator {
     pub streams: CallStreams,
     /// Which heads have older samples than gossip says.
     pub old_samples: Arc<OldSamples>,
+    /// The leases that this node has granted.
+    pub target_leases: Arc<TargetLeases>,
     /// This node's own data.
     pub local_querier: LocalQuerier,
     /// Counters for metrics.
@@ -99,8 +102,10 @@ struct Fetch<'a> {
     view: &'a ClusterView,
     matchers: &'a [Matcher],
     form: SeriesForm,
-    /// Whether the heads of peers are likely to have few of the series.
+    /// As in `SelectParams`.
     is_small: bool,
+    /// Whether the heads of peers are likely to have few of the series.
+    has_small_heads: bool,
     budget: &'a FetchBudget,
     deadline: &'a Deadline,
 }
@@ -148,8 +153,10 @@ impl Coordinator {
             view,
             matchers: &select.matchers,
             form,
+            is_small: select.is_small,
             // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
-            is_small: view.members.len() > FACTOR_MAX
+            has_small_heads: select.is_small
+                || view.members.len() > FACTOR_MAX
                 || !select.needed.is_empty()
                 || (view.members.len() > 1 && self.local_querier.is_small(&head, &select.matchers)),
             budget,
@@ -196,12 +203,12 @@ impl Coordinator {
         node: &Member,
         scope: &mut FragmentRequest,
     ) -> Result<FragmentResponse, CallError> {
-        let &Fetch { view, matchers, form, is_small, budget, deadline } = fetch;
+        let &Fetch { view, matchers, form, is_small, has_small_heads, budget, deadline } = fetch;
         let (data, labels_only) = (&self.local_querier, form == SeriesForm::Labels);
         if node.name == view.me {
             return data.select(scope, matchers.to_vec(), form).await.map_err(own_failure);
         }
-        if is_small && data.reads_only_head(scope) {
+        if is_small || (has_small_heads && data.reads_only_head(scope)) {
             if let Some(answer) =
                 self.small_select_at(view, node, scope, matchers, labels_only, budget).await?
             {

@@ -238,7 +238,7 @@ impl LocalQuerier {
         if scope.own {
             let (head, name, wanted) = (self.head.clone(), name.clone(), matchers.clone());
             let external = self.head_labels(scope);
-            response = run_cancellable(&*self.pool, move |_| {
+            response = run_cancellable(self.pool_for_head(scope, &wanted), move |_| {
                 let read = head_label_values(&*head, &external, &name, &wanted, mint, maxt);
                 let mut response = LabelValues::default();
                 response.values = served_values(&mut response, DataPart::NodeData, read);

@@ -1,4 +1,4 @@
-//! Serves selects that read few series of the head, in one message.
+//! Serves selects that read few series, in one message.
 //!
 //! Any other select gets no response here, and neither does one that fails: its coordinator then sends it as a gRPC call of
 //! its own. The smallest ones are read on the thread of the caller, because a change of thread costs more than they do.
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_model::{MatchType, Matcher};
-use koios_peer_calls::{CallRefusal, PeerCalls, Protobuf};
+use koios_peer_calls::{CallRefusal, CallStreams, PeerCalls, Protobuf};
 use koios_proto::peer as pb;
 use koios_scheduler::ComputeError;
 use koios_scheduler::request_queue::RequestKind;
@@ -160,11 +160,12 @@ impl QueryServer {
     ) -> Option<pb::SmallSelectReply> {
         let (data, select) = (&self.local_querier, request.select?);
         let (mut scope, matchers) = self.decode_request(select.scope, &select.matchers).ok()?;
-        if !self.is_caught_up() || !data.reads_only_head(&scope) {
+        if !self.is_caught_up() {
             return None;
         }
+        let reads_only_head = data.reads_only_head(&scope);
         let form = if select.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
-        if let Some(at) = data.lacking_label(&scope, &matchers) {
+        if reads_only_head && let Some(at) = data.lacking_label(&scope, &matchers) {
             // Without the other matchers, whose patterns would be compiled. A series may have come meanwhile.
             scope.needed = Arc::default();
             let answer = data.select(&scope, vec![matchers[at].clone()], form).await.ok()?;
@@ -173,11 +174,15 @@ impl QueryServer {
             }
             return Some(to_reply(answer));
         }
-        if !data.is_small(&scope, &matchers) {
+        if reads_only_head && !data.is_small(&scope, &matchers) {
             return None;
         }
+        // The size in blocks is not known beforehand. Reading stops at what a response may have.
+        (scope.bytes_max, scope.may_split) =
+            (scope.bytes_max.min(CallStreams::RESPONSE_BYTES_MAX as u64), false);
+        let kind = if reads_only_head { RequestKind::Small } else { RequestKind::Blocks };
         let (peer, mark) = (old_samples.address_of(&request.node)?, selected_mark(&matchers));
-        let (_permit, querier) = self.admit(peer, mark, RequestKind::Small, &mut scope).await.ok()?;
+        let (_permit, querier) = self.admit(peer, mark, kind, &mut scope).await.ok()?;
         Some(to_reply(querier.select(&scope, matchers, form).await.ok()?))
     }
 }

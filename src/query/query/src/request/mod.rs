@@ -19,6 +19,7 @@ pub mod query_options;
 pub mod query_trace;
 pub mod select_params;
 pub(crate) mod series_wire;
+pub mod spared_nodes;
 pub mod status;
 pub mod taken_shares;
 pub mod thresholds;

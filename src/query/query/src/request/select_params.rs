@@ -13,6 +13,7 @@ use crate::request::fragment::FragmentShard;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::EndpointOptions;
 use crate::request::query_trace::QueryTrace;
+use crate::request::spared_nodes::SparedNodes;
 use crate::samples::sample_reader::SampleReader;
 
 /// For a select or a request that names none.
@@ -53,6 +54,10 @@ pub struct SelectParams {
     pub label_mode: ExternalLabelMode,
     /// How chunks become samples.
     pub reader: SampleReader,
+    /// Whether the whole query is likely to read few samples.
+    pub is_small: bool,
+    /// Nodes that are asked only if another one fails.
+    pub spared: Option<Arc<SparedNodes>>,
     /// Leaves out this node's own data; it still reads blocks.
     pub exclude_local: bool,
     /// Options for endpoints beside the cluster.
@@ -86,6 +91,8 @@ impl Default for SelectParams {
             max_resolution_ms: 0,
             label_mode: ExternalLabelMode::WithoutClusterLabels,
             reader: SampleReader::default(),
+            is_small: false,
+            spared: None,
             exclude_local: false,
             outside: EndpointOptions::default(),
             pending: PendingRequests::default(),

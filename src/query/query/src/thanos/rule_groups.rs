@@ -19,14 +19,16 @@ pub fn add_external_labels(groups: &mut [GroupReport], external: &Labels) {
 
 /// Merges groups into a sorted list in which each file and name appears once.
 pub fn merged_groups(all: impl Iterator<Item = GroupReport>, replica_labels: &[String]) -> Vec<GroupReport> {
-    let mut merged: BTreeMap<_, GroupReport> = BTreeMap::new();
-    for group in all {
-        match merged.get_mut(&group.key()) {
-            Some(first) => merge_rules(&mut first.rules, group.rules, replica_labels),
-            None => drop(merged.insert(group.key(), group)),
+    let mut merged = Vec::from_iter(all);
+    merged.sort_by_cached_key(GroupReport::key);
+    merged.dedup_by(|group, first| {
+        let is_same = (&group.name, &group.file) == (&first.name, &first.file);
+        if is_same {
+            merge_rules(&mut first.rules, std::mem::take(&mut group.rules), replica_labels);
         }
-    }
-    merged.into_values().collect()
+        is_same
+    });
+    merged
 }
 
 /// Of rules that differ only in replica labels, one stays: a firing before a pending one, then the one evaluated last.

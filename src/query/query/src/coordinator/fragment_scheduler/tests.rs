@@ -192,3 +192,33 @@ fn a_block_in_the_bucket_of_a_peer_is_missing_for_its_own_range() {
         assert_eq!(found, [(missing, Remedy::RestoreBlock)]);
     }
 }
+
+#[test]
+fn spared_nodes_and_copies_of_heads_are_read_only_if_a_needed_node_fails() {
+    use crate::request::spared_nodes::ComparedNode;
+
+    let v = Arc::new(view("a", ["a", "b", "c"].map(|name| member(name, name)).into()));
+    let copy = crate::testing::block_meta(1, Some(&v.members["c"].head_id()));
+    let catalogue = Arc::new(CatalogueView::new([copy].into(), BTreeMap::new()));
+    let node =
+        |m: &Arc<Member>| ComparedNode { member: m.clone(), with_bucket: true, is_spared: m.name == "c" };
+    let (instance, nodes) = ("h".to_owned(), v.members.values().map(node).collect());
+    let spared = SparedNodes { instance, range: (0, 100), pushed_names: Vec::new(), nodes, until_ns: 0 };
+    let matchers = vec![koios_model::Matcher::equal("instance", "h")];
+    let select = SelectParams { matchers, spared: Some(Arc::new(spared)), ..want() };
+    let asked = |all: &FragmentRequests| {
+        String::from_iter(all.iter().map(|(m, s)| format!("{}{}", m.name, s.blocks.len())))
+    };
+    for (fails, then) in [(false, ""), (true, "c0a1")] {
+        let (mut r, first) = FragmentScheduler::new(&v, &select, catalogue.clone(), &|_| false);
+        assert_eq!(asked(&first), "a0b0");
+        if fails {
+            r.record_failure(&first[1].0, &first[1].1, "is down");
+        }
+        assert_eq!(asked(&r.next_round(&|| catalogue.clone(), &|_| false)), then);
+    }
+    let mut restarted = ClusterView::clone(&v);
+    Arc::make_mut(restarted.members.get_mut("b").unwrap()).generation += 1;
+    let (_, first) = FragmentScheduler::new(&Arc::new(restarted), &select, catalogue, &|_| false);
+    assert_eq!(asked(&first), "a1b0c0");
+}

@@ -59,7 +59,8 @@ impl Attempt<'_> {
         // If a holder hangs, there must be time left for a result without it. The evaluation may take all the time,
         // because fetching all copies would take longer.
         let half = self.holders.nodes[0].1.scope.timeout / 2;
-        let compared = tokio::time::timeout(half, self.compare(links, series, wants_rows)).await;
+        let wishes = |summaries: &[CopyGroups]| self.wishes(summaries, wants_rows);
+        let compared = tokio::time::timeout(half, self.compare(links, series, &wishes)).await;
         let (groups, choice) = compared.map_err(|_| Setback::declined(Fallback::Node))??;
         let steps = choice.send.iter().map(|bits| (!bits.is_empty()).then(|| CopyStep::Send(bits.clone())));
         let mut sent = self.collect(self.round(links, steps.collect(), false).await?, false)?.series;
@@ -82,6 +83,22 @@ impl Attempt<'_> {
         Ok(read)
     }
 
+    /// Steps 1 and 2 alone. Returns for each holder whether it is needed, if as few as possible are to be asked.
+    pub(super) async fn needed_holders(&self) -> Result<Vec<bool>, Setback> {
+        let all = 0..self.holders.nodes.len();
+        let links = &mut Vec::from_iter(all.clone().map(|_| Link::default()));
+        let wishes = |summaries: &[CopyGroups]| {
+            let copies = |at: usize| summaries[at].groups.iter().map(|group| group.copies).sum::<u32>();
+            let preferred = all.clone().max_by_key(|at| (copies(*at), self.is_own(*at)));
+            Wishes { preferred, spared: None, evaluators: all.clone().collect() }
+        };
+        let (groups, choice) = self.compare(links, 0, &wishes).await?;
+        self.round(links, vec![None; all.len()], true).await?;
+        let is_needed =
+            |at: usize| [&groups.read, &choice.read, &choice.send].iter().any(|bits| !bits[at].is_empty());
+        Ok(all.map(is_needed).collect())
+    }
+
     fn is_own(&self, at: usize) -> bool {
         self.holders.nodes[at].0.name == self.view.me
     }
@@ -94,12 +111,29 @@ impl Attempt<'_> {
         run_on_pool(self.coordinator.local_querier.pool_for(work), job).await.map_err(Setback::declined)
     }
 
+    /// Who reads the copies that several holders have.
+    fn wishes(&self, summaries: &[CopyGroups], wants_rows: bool) -> Wishes {
+        let nodes = summaries.len();
+        let all = || summaries.iter().flat_map(|summary| &summary.groups);
+        let thresholds = &self.coordinator.local_querier.thresholds;
+        // Every row or chunk of a series ends up here anyway.
+        let is_reduced = wants_rows && self.holders.nodes[0].1.what.partial;
+        let is_divided = is_reduced
+            && all().map(|group| group.copies as usize).sum::<usize>() > thresholds.undivided_copies_max;
+        let (own, readers) = ((0..nodes).find(|at| self.is_own(*at)), self.holders.block_readers());
+        Wishes {
+            preferred: if is_divided { None } else { own },
+            spared: if is_divided && nodes >= thresholds.spared_holders_min { own } else { None },
+            evaluators: if readers.is_empty() { (0..nodes).collect() } else { readers },
+        }
+    }
+
     /// Steps 1 and 2.
     async fn compare(
         &self,
         links: &mut [Link],
         series: usize,
-        wants_rows: bool,
+        wishes: &(dyn Fn(&[CopyGroups]) -> Wishes + Sync),
     ) -> Result<(GroupChoice, CopyChoice), Setback> {
         let (holders, bits) =
             (self.holders, ((series / GROUP_SERIES).max(1).ilog2() as u8).min(GROUP_BITS_MAX));
@@ -117,18 +151,7 @@ impl Attempt<'_> {
         let answers = self.round(links, vec![Some(find); holders.nodes.len()], false).await?;
         let summaries: Vec<CopyGroups> =
             answers.into_iter().map(summary).collect::<Option<_>>().ok_or_else(Setback::unexpected)?;
-        let all = || summaries.iter().flat_map(|summary| &summary.groups);
-        let thresholds = &self.coordinator.local_querier.thresholds;
-        // Every row or chunk of a series ends up here anyway.
-        let is_reduced = wants_rows && holders.nodes[0].1.what.partial;
-        let is_divided = is_reduced
-            && all().map(|group| group.copies as usize).sum::<usize>() > thresholds.undivided_copies_max;
-        let (own, readers) = ((0..links.len()).find(|at| self.is_own(*at)), holders.block_readers());
-        let wishes = Wishes {
-            preferred: if is_divided { None } else { own },
-            spared: if is_divided && links.len() >= thresholds.spared_holders_min { own } else { None },
-            evaluators: if readers.is_empty() { (0..links.len()).collect() } else { readers },
-        };
+        let wishes = wishes(&summaries);
         let groups = GroupChoice::new(&summaries, &wishes);
         let step = |bits: &CopyBits| (!bits.is_empty()).then(|| CopyStep::List(bits.clone()));
         let list = |answer| match answer {

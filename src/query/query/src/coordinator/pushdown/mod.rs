@@ -188,6 +188,36 @@ impl Coordinator {
         self.to_input(all, input.request(select).what, select).await.map(Some)
     }
 
+    /// Compares the copies of a select. Returns each node that took part, with whether its bucket did, and whether it has
+    /// anything that is needed. `None` after any setback.
+    pub(super) async fn needed_holders(
+        &self,
+        view: &ClusterView,
+        input: QueryInput<'_>,
+        select: &SelectParams,
+    ) -> Option<Vec<(Arc<Member>, bool, bool)>> {
+        let holders = self.holders(view, &input.request(select), select, &mut Vec::new()).ok()??;
+        let attempt = self.attempt(view, select, &holders);
+        let needed =
+            tokio::time::timeout(select.deadline.time_left(), attempt.needed_holders()).await.ok()?.ok()?;
+        let nodes = holders.nodes.iter().zip(needed);
+        Some(
+            nodes
+                .map(|((node, request), is_needed)| (node.clone(), request.scope.whole_bucket, is_needed))
+                .collect(),
+        )
+    }
+
+    fn attempt<'a>(
+        &'a self,
+        view: &'a ClusterView,
+        select: &'a SelectParams,
+        holders: &'a Holders,
+    ) -> Attempt<'a> {
+        let budget = FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
+        Attempt { coordinator: self, view, select, holders, budget, begun_us: self.hedger.now_us() }
+    }
+
     /// `push_down` for a select whose matchers say everything.
     async fn read_once(
         &self,
@@ -210,15 +240,7 @@ impl Coordinator {
                 failure = None;
                 break;
             };
-            let budget = FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
-            let attempt = Attempt {
-                coordinator: self,
-                view,
-                select,
-                holders: &holders,
-                budget,
-                begun_us: self.hedger.now_us(),
-            };
+            let attempt = self.attempt(view, select, &holders);
             let read = attempt.read(series, wants_rows);
             match tokio::time::timeout(request.scope.timeout, read).await {
                 Ok(Ok(read)) => {

@@ -363,6 +363,7 @@ impl Cluster {
         let (views, net) = (tokio::sync::watch::channel(Arc::default()).1, tokio::runtime::Handle::current());
         Coordinator {
             streams: CallStreams::new(peers.clone(), self.clock.clone(), net),
+            target_leases: koios_query::TargetLeases::new(Clone::clone(&views), self.clock.clone()),
             old_samples: koios_query::OldSamples::new(
                 peers.clone(),
                 views,
