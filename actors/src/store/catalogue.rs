@@ -14,7 +14,6 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, AtomicResponse, Context, Handler, Message, WrapFuture};
 use async_trait::async_trait;
 use futures::future::OptionFuture;
-use koios_block::BlockMeta;
 use koios_model::BlockId;
 use koios_node_storage::{BlockStorage, CatalogueRequests, StorageError};
 use koios_placement::archived_wals::ArchiveCoverage;
@@ -31,10 +30,12 @@ use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.
 const BOUND: usize = 16;
-/// Time between rounds. A directory is listed in each, and so is a bucket that could not be read.
+/// Time between rounds. A small directory is listed in each, and so is a bucket that could not be read.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between the listings of an object store, nanoseconds. Only blocks of other programs wait for them.
 const LIST_INTERVAL_NS: u64 = 100_000_000_000;
+/// A directory is listed in one round for each so many blocks, and at least as often as an object store.
+const BLOCKS_A_ROUND: usize = 1000;
 /// A node that leaves the listing to a peer checks once in this many rounds that it can read the object store.
 const PROBE_ROUNDS: u64 = 3;
 /// How long a caller waits for a read, which lists every object of a large bucket.
@@ -181,7 +182,8 @@ impl CatalogueActor {
         let is_lister = self.storage.catalogue.role.is_lister();
         let is_local = self.storage.bucket.local_root().is_some();
         let age_ns = self.storage.clock.mono_ns().saturating_sub(self.listed_ns.unwrap_or(0));
-        if is_lister && (is_local || age_ns >= LIST_INTERVAL_NS) {
+        let rounds = (self.storage.view().blocks().len() / BLOCKS_A_ROUND).max(1) as u64;
+        if is_lister && ((is_local && self.round.is_multiple_of(rounds)) || age_ns >= LIST_INTERVAL_NS) {
             return ListSource::Bucket;
         }
         ListSource::LastListing { probes: is_lister || is_local || self.round.is_multiple_of(PROBE_ROUNDS) }
@@ -204,9 +206,9 @@ impl CatalogueActor {
     /// The blocks of `view` that are withdrawn or not selected.
     fn hidden(&self, view: &CatalogueView) -> BTreeSet<BlockId> {
         let now_ms = self.storage.clock.now_ms();
-        let is_selected =
-            |meta: &BlockMeta| self.setup.selector.as_ref().is_none_or(|s| s.selects(meta, now_ms));
-        let unselected = view.blocks().values().filter(|m| !is_selected(m)).map(|m| m.ulid);
+        let selector = self.setup.selector.iter();
+        let unselected = selector.flat_map(|s| view.blocks().values().filter(move |m| !s.selects(m, now_ms)));
+        let unselected = unselected.map(|m| m.ulid);
         unselected.chain(self.withdrawn.iter().copied()).collect()
     }
 

@@ -176,6 +176,9 @@ impl CatalogueView {
     /// The same view without the blocks in `gone`, and with additional damaged ones.
     #[must_use]
     pub fn without_blocks(&self, gone: &BTreeSet<BlockId>, damaged: BTreeMap<BlockId, String>) -> Self {
+        if gone.is_empty() && damaged.is_empty() {
+            return self.clone();
+        }
         let mut blocks = self.blocks().clone();
         blocks.retain(|id, _| !gone.contains(id));
         self.clone().with_blocks(blocks, self.damaged_blocks.clone().into_iter().chain(damaged).collect())
@@ -347,12 +350,17 @@ impl Catalogue {
 
     fn build_view(&mut self, read_ms: i64) -> Arc<CatalogueView> {
         let (now_ms, marks) = (self.clock.now_ms(), self.listing.marks.clone());
-        let mut blocks = self.listing.blocks.clone();
-        blocks
-            .retain(|id, m| self.visibility.is_visible(m, marks.get(id).and_then(|m| m.deletion_ms), now_ms));
-        let damaged = self.listing.damaged.clone();
-        let view = CatalogueView { marks, read_ms, read: true, ..(*self.view).clone() };
-        self.view = Arc::new(view.with_blocks(blocks, damaged));
+        let visible = Vec::from_iter(self.listing.blocks.iter().filter(|(id, meta)| {
+            self.visibility.is_visible(meta, marks.get(id).and_then(|m| m.deletion_ms), now_ms)
+        }));
+        let mut view = CatalogueView { marks, read_ms, read: true, ..(*self.view).clone() };
+        let is_same =
+            visible.iter().map(|(_, meta)| Arc::as_ptr(meta)).eq(view.blocks.values().map(Arc::as_ptr));
+        if !is_same || view.damaged_blocks != self.listing.damaged {
+            let blocks = visible.into_iter().map(|(id, meta)| (*id, meta.clone())).collect();
+            view = view.with_blocks(blocks, self.listing.damaged.clone());
+        }
+        self.view = Arc::new(view);
         self.view.clone()
     }
 
