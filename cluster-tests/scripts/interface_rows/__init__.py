@@ -1,0 +1,1 @@
+"""What `interfaces.py` times, and the load on which it does."""
