@@ -1,5 +1,6 @@
 //! Rules as the HTTP API sees them. The state of groups is collected from all nodes, in pages that fit into a message.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,15 +174,16 @@ impl NodeRules {
                 Err(why) => found.warnings.push(format!("no rules from node {node}: {why}")),
             }
         }
-        reported.sort_by_key(|(_, group)| group.rank);
-        let mut groups: BTreeMap<u64, _> = reported.into_iter().map(|(key, g)| (key, g.report)).collect();
-        for (key, a) in assigned.iter().filter(|(_, a)| wanted.has_group(&a.loaded.group)) {
-            groups.entry(*key).or_insert_with(|| {
-                group_report(&GroupStatus::new(a.loaded.clone()), wanted, detail, a.owner.as_ref())
-            });
-        }
+        reported.sort_by_cached_key(|(key, group)| (*key, Reverse(group.rank)));
+        reported.dedup_by_key(|(key, _)| *key);
+        let is_reported = |key: &u64| reported.binary_search_by_key(key, |(key, _)| *key).is_ok();
+        let unreported =
+            assigned.iter().filter(|(key, a)| !is_reported(key) && wanted.has_group(&a.loaded.group));
+        let unreported = Vec::from_iter(unreported.map(|(_, a)| {
+            group_report(&GroupStatus::new(a.loaded.clone()), wanted, detail, a.owner.as_ref())
+        }));
         ClusterRules {
-            groups: groups.into_values().collect(),
+            groups: reported.into_iter().map(|(_, group)| group.report).chain(unreported).collect(),
             external_labels: self.options.external_labels.get(),
             ..found
         }

@@ -30,7 +30,7 @@ pub(super) async fn label_values(
     let (request, limit) = super::metadata_request(state, params, ApiError::bad_data)?;
     let frontend = state.frontend.clone();
     let (words, gaps) =
-        state.run_on_network(async move { frontend.label_values(request, &name, caller.0).await }).await?;
+        state.run_query(async move { frontend.label_values(request, &name, caller.0).await }).await?;
     let mut notes = ResponseNotes::default().with_missing_ranges(&gaps);
     let shown = if limit > 0 { limit.min(words.len()) } else { words.len() };
     if shown < words.len() {

@@ -27,7 +27,7 @@ pub async fn handle(
     let (frontend, wanted) =
         (state.frontend.clone(), if limit > 0 { limit.saturating_add(1) } else { usize::MAX });
     let (mut series, gaps) =
-        state.run_on_network(async move { frontend.series(request, wanted, caller.0).await }).await?;
+        state.run_query(async move { frontend.series(request, wanted, caller.0).await }).await?;
     let mut notes = ResponseNotes::default().with_missing_ranges(&gaps);
     if limit > 0 && series.len() > limit {
         series.truncate(limit);

@@ -4,6 +4,8 @@
 mod operations;
 mod parameters;
 
+use std::sync::OnceLock;
+
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 
@@ -13,9 +15,11 @@ use crate::codec::params::Params;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> HttpResponse {
+    static DOCUMENTS: [OnceLock<String>; 2] = [const { OnceLock::new() }; 2];
     let is_newer = params.first("openapi_version").is_some_and(|version| version.starts_with("3.2"));
-    let yaml = document(if is_newer { "3.2.0" } else { "3.1.0" }, &state.node_info.version);
-    HttpResponse::Ok().content_type("application/yaml; charset=utf-8").body(yaml)
+    let openapi = if is_newer { "3.2.0" } else { "3.1.0" };
+    let yaml = DOCUMENTS[usize::from(is_newer)].get_or_init(|| document(openapi, &state.node_info.version));
+    HttpResponse::Ok().content_type("application/yaml; charset=utf-8").body(yaml.as_str())
 }
 
 fn document(openapi: &str, version: &str) -> String {

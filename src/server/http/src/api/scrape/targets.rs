@@ -12,6 +12,8 @@ use koios_peer_calls::api_calls::TargetSelection;
 use koios_proto::thanos::TargetsRequest;
 use koios_proto::thanos::targets_request::State;
 use koios_store::storeapi::WithWarnings;
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::target_reports::TargetReport;
@@ -37,7 +39,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 pub(crate) async fn active(state: &ApiState, params: &Params) -> Result<(Vec<Value>, Vec<String>), ApiError> {
     let wanted = TargetSelection { dropped: false, ..selection_of(params) };
     let WithWarnings { mut found, warnings } = fetch(state, params, wanted.clone()).await?;
-    compute(move || (merge_active(&mut found, &wanted), warnings)).await
+    compute(move || (merge_active(&mut found, &wanted).map(|target| json!(target)).collect(), warnings)).await
 }
 
 /// The answer of the Targets API.
@@ -88,22 +90,24 @@ fn take(list: Option<&mut Value>, wanted: &TargetSelection) -> impl Iterator<Ite
     all.filter(|target| wanted.job.as_ref().is_none_or(|job| target["scrapePool"] == *job))
 }
 
-fn merge_active(reports: &mut [TargetReport], wanted: &TargetSelection) -> Vec<Value> {
-    let mut active: BTreeMap<String, Vec<(String, Value)>> = BTreeMap::new();
+fn merge_active<'a>(
+    reports: &'a mut [TargetReport],
+    wanted: &TargetSelection,
+) -> impl Iterator<Item = ActiveTarget<'a>> + use<'a> {
+    let mut active: BTreeMap<Vec<u8>, Vec<(&str, Value)>> = BTreeMap::new();
     for report in reports.iter_mut().filter(|_| wanted.active) {
         for t in take(report.list.get_mut("active"), wanted) {
             // Targets may differ only in a masked parameter. Those of endpoints have no key.
-            let key =
-                format!("{} {} {}", t["scrapePool"], t["labels"], t.get("key").unwrap_or(&t["scrapeUrl"]));
-            active.entry(key).or_default().push((report.node.clone(), t));
+            let key = [&t["scrapePool"], &t["labels"], t.get("key").unwrap_or(&t["scrapeUrl"])];
+            active.entry(serde_json::to_vec(&key).unwrap_or_default()).or_default().push((&report.node, t));
         }
     }
-    active.into_values().map(one_entry).collect()
+    active.into_values().map(ActiveTarget::new)
 }
 
 /// `data` of the response.
 fn merge(mut reports: Vec<TargetReport>, wanted: &TargetSelection) -> String {
-    let active = Vec::from_iter(merge_active(&mut reports, wanted).into_iter().map(entry_text));
+    let active = Vec::from_iter(merge_active(&mut reports, wanted).map(ActiveTarget::into_text));
     reports.retain(|_| wanted.dropped);
     let parsed = reports.iter_mut().flat_map(|report| take(report.list.get_mut("dropped"), wanted));
     let parsed = Vec::from_iter(parsed.map(|target| target.to_string()));
@@ -124,45 +128,71 @@ fn merge(mut reports: Vec<TargetReport>, wanted: &TargetSelection) -> String {
     parts.concat()
 }
 
-/// An active target as JSON. Its discovered labels, the first of its fields, may be that already.
-fn entry_text(mut entry: Value) -> String {
-    let fields =
-        entry.as_object_mut().filter(|fields| fields.get("discoveredLabels").is_some_and(Value::is_string));
-    let labels = fields.and_then(|fields| fields.shift_remove("discoveredLabels"));
-    let text = serde_json::to_string(&entry).unwrap_or_default();
-    match labels {
-        Some(Value::String(labels)) => [r#"{"discoveredLabels":"#, &labels, ",", &text[1..]].concat(),
-        _ => text,
+/// What each node says of a target, best first.
+struct ActiveTarget<'a>(Vec<(&'a str, Value)>);
+
+/// An entry of `scrapers`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Scraper<'a> {
+    node: &'a str,
+    slot: &'a Value,
+    health: &'a Value,
+    last_error: &'a Value,
+    last_scrape: &'a Value,
+    last_scrape_duration: &'a Value,
+}
+
+impl<'a> ActiveTarget<'a> {
+    fn new(mut scrapers: Vec<(&'a str, Value)>) -> Self {
+        // During a handover, the old node is shown until the new one has scraped the target.
+        let has_begun = |t: &Value| t["lingering"] != true && t["health"] != "unknown";
+        if scrapers.iter().any(|(_, t)| has_begun(t)) {
+            scrapers.retain(|(_, t)| t["lingering"] != true);
+        }
+        // An entry without a slot is not scraped. It is dropped if another entry of the same target is.
+        if scrapers.iter().any(|(_, t)| t["slot"].is_u64()) {
+            scrapers.retain(|(_, t)| t["slot"].is_u64());
+        }
+        scrapers.sort_by_key(|(node, t)| (t["health"] != "up", t["slot"].as_u64(), *node));
+        Self(scrapers)
+    }
+
+    /// As JSON. Its discovered labels, the first of its fields, may be that already.
+    fn into_text(mut self) -> String {
+        let labels =
+            self.0[0].1.get_mut("discoveredLabels").filter(|labels| labels.is_string()).map(Value::take);
+        let text = serde_json::to_string(&self).unwrap_or_default();
+        match labels {
+            Some(Value::String(labels)) => [r#"{"discoveredLabels":"#, &labels, ",", &text[1..]].concat(),
+            _ => text,
+        }
     }
 }
 
-fn one_entry(mut scrapers: Vec<(String, Value)>) -> Value {
-    // During a handover, the old node is shown until the new one has scraped the target.
-    let has_begun = |t: &Value| t["lingering"] != true && t["health"] != "unknown";
-    if scrapers.iter().any(|(_, t)| has_begun(t)) {
-        scrapers.retain(|(_, t)| t["lingering"] != true);
-    }
-    // An entry without a slot is not scraped. It is dropped if another entry of the same target is.
-    if scrapers.iter().any(|(_, t)| t["slot"].is_u64()) {
-        scrapers.retain(|(_, t)| t["slot"].is_u64());
-    }
-    scrapers.sort_by_key(|(node, t)| (t["health"] != "up", t["slot"].as_u64(), node.clone()));
-    let list: Vec<Value> = scrapers
-        .iter()
-        .filter(|(node, _)| !node.is_empty())
-        .map(|(node, t)| {
-            json!({ "node": node, "slot": t["slot"], "health": t["health"], "lastError": t["lastError"],
-                    "lastScrape": t["lastScrape"], "lastScrapeDuration": t["lastScrapeDuration"] })
-        })
-        .collect();
-    let mut entry = scrapers.swap_remove(0).1;
-    if let Some(fields) = entry.as_object_mut() {
-        ["slot", "key", "lingering"].into_iter().for_each(|field| drop(fields.remove(field)));
-        if !list.is_empty() {
-            fields.insert("scrapers".into(), Value::Array(list));
+impl Serialize for ActiveTarget<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut entry = serializer.serialize_map(None)?;
+        for (name, value) in self.0[0].1.as_object().into_iter().flatten() {
+            let is_taken = name == "discoveredLabels" && value.is_null();
+            if !is_taken && !["slot", "key", "lingering"].contains(&name.as_str()) {
+                entry.serialize_entry(name, value)?;
+            }
         }
+        let of_nodes = self.0.iter().filter(|(node, _)| !node.is_empty());
+        let scrapers = Vec::from_iter(of_nodes.map(|(node, t)| Scraper {
+            node,
+            slot: &t["slot"],
+            health: &t["health"],
+            last_error: &t["lastError"],
+            last_scrape: &t["lastScrape"],
+            last_scrape_duration: &t["lastScrapeDuration"],
+        }));
+        if !scrapers.is_empty() {
+            entry.serialize_entry("scrapers", &scrapers)?;
+        }
+        entry.end()
     }
-    entry
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub async fn handle(
     }
     let (frontend, label) = (state.frontend.clone(), label.to_owned());
     let (words, gaps) =
-        state.run_on_network(async move { frontend.label_values(request, &label, caller.0).await }).await?;
+        state.run_query(async move { frontend.label_values(request, &label, caller.0).await }).await?;
     let mut warnings = ResponseNotes::default().with_missing_ranges(&gaps).warnings;
     let found = rank(words.to_vec(), &options).await;
     let described =
