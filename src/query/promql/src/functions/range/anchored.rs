@@ -71,16 +71,17 @@ fn floats(w: &Window<'_>, r: BoundarySamples, counter: bool) -> f64 {
     } else {
         point(r.last).1
     };
-    let mut change = right - left;
     if counter {
-        let mut prev = left;
+        // The resets are added up first, which gives the rounding of Prometheus.
+        let (mut prev, mut lost) = (left, 0.0);
         let inner = (r.first + 1..r.last).map(|i| point(i).1);
         for v in inner.chain([right]) {
             if v < prev {
-                change += prev;
+                lost += prev;
             }
             prev = v;
         }
+        return right - left + lost;
     }
-    change
+    right - left
 }

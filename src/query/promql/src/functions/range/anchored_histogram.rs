@@ -51,16 +51,22 @@ pub(super) fn change(
     let mut change = right.clone();
     combine(&mut change, &left, true, cx)?;
     if counter && r.last > r.first {
-        let mut prev = &left;
+        let (mut prev, mut lost) = (&left, None);
         // The interpolation has already handled a reset directly after the start.
         let mut settled = r.left_between;
         let inner = all[1..all.len() - 1].iter().map(|h| h.as_ref());
         for h in inner.chain([&right]) {
             if !settled && h.detect_reset(prev) {
-                combine(&mut change, prev, false, cx)?;
+                match &mut lost {
+                    Some(sum) => combine(sum, prev, false, cx)?,
+                    None => lost = Some(prev.clone()),
+                }
             }
             settled = false;
             prev = h;
+        }
+        if let Some(lost) = lost {
+            combine(&mut change, &lost, false, cx)?;
         }
     }
     change.reset_hint = CounterReset::Gauge;
