@@ -83,7 +83,9 @@ class Timing(contextlib.ExitStack):
         """The time of the Querier does not count. The peer is a sidecar with its Prometheus."""
         for name, system in self.systems.items():
             if name in NODES:
-                endpoint = next(flag for flag in system.last_command if flag.startswith("--grpc.")).replace("grpc.listen-address", "endpoint")
+                endpoint = next(flag for flag in system.last_command if flag.startswith("--grpc.")).replace(
+                    "grpc.listen-address", "endpoint"
+                )
             else:
                 endpoint = system.start_thanos("sidecar", f"--prometheus.url={system.url}", "--tsdb.path=config")
             with System() as querier:
@@ -103,7 +105,9 @@ class Timing(contextlib.ExitStack):
 
         before, command = cpu(), [argument.replace(commands.URL, system.urls[0]) for argument in command]
         with (root / "metrics.txt").open() as text:
-            ended = subprocess.run(command, cwd=root, stdin=text, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False, timeout=600)
+            ended = subprocess.run(
+                command, cwd=root, stdin=text, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False, timeout=600
+            )
         if ended.returncode:
             self.problems.append(f"{command[:3]}: {ended.stderr[-200:]!r}")
         return math.inf if ended.returncode else (cpu() - before) * 1e3

@@ -14,6 +14,7 @@ import http.client
 import json
 import math
 import os
+import statistics
 import subprocess
 import sys
 import time
@@ -103,9 +104,9 @@ def expressions(panels: object) -> Iterator[str]:
             yield from expressions(part)
 
 
-def graphs(system: System, queries: list[str], times: dict[str, int], is_cached: bool) -> tuple[float, float, int]:
+def graphs(system: System, base: str, queries: list[str], times: dict[str, int], is_cached: bool) -> tuple[float, float, int]:
     """The CPU time and the real time of a query in ms, and the series of all answers. One connection asks, as in Grafana."""
-    url, bodies = urllib.parse.urlsplit(system.url), []
+    url, bodies = urllib.parse.urlsplit(base), []
     headers = {"Accept-Encoding": "gzip"} | ({} if is_cached else {"Cache-Control": "no-store"})
     with contextlib.closing(http.client.HTTPConnection(url.netloc, timeout=120)) as connection:
         cpu, began = system.cpu(), time.monotonic()
@@ -120,12 +121,20 @@ def graphs(system: System, queries: list[str], times: dict[str, int], is_cached:
 
 
 def add_graphs(rows: Rows, row: str, name: str, system: System, queries: list[str], start: int, end: int) -> int:
-    """Each run has another step, so a cache is asked and has nothing. Returns the series of the answers."""
+    """The mean of the best runs of the nodes, of which one lacks a given target. Returns the series of the answers."""
+    is_cluster = name.startswith("three nodes")
+
+    def run(node: int, n: int, is_cached: bool) -> tuple[float, float, int]:
+        # Each run has other times, so a cache is asked and has nothing. The leases of the last one have ended.
+        time.sleep(is_cluster and len(queries) > len(FLEET))
+        return graphs(system, system.urls[-1 - node], queries, {"start": start + node, "end": end, "step": INTERVAL + n}, is_cached)
+
     for cache in ["off", "on"]:
-        runs = [graphs(system, queries, {"start": start + n, "end": end, "step": INTERVAL + n}, cache == "on") for n in range(RUNS)]
+        runs = [[run(node, n, cache == "on") for n in range(RUNS)] for node in range(3 if is_cluster else 1)]
         for column, measure in enumerate(["CPU", "real"]):
-            rows.setdefault(f"{row}, cache {cache}: {measure} ms", {})[name] = min(run[column] for run in runs)
-    return runs[0][2]
+            best = statistics.mean(min(one[column] for one in of_node) for of_node in runs)
+            rows.setdefault(f"{row}, cache {cache}: {measure} ms", {})[name] = best
+    return runs[0][0][2]
 
 
 def written_bytes(system: System) -> int:

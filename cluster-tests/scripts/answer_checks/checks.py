@@ -103,8 +103,16 @@ class Checks:
     def check_dashboard(self) -> None:
         """So many queries for one instance that the second node, which caches no small query, leaves other nodes out."""
         node, rng, end = self.lab.nodes[1], self.lab.rng, self.lab.present
-        host, start = f"{{instance='host{rng.randrange(PODS // 4)}:0'}}", max(self.lab.start, end - rng.choice([10_000, MINUTE, 9 * MINUTE]))
-        texts = [f"up{host}", f"odd_value{host}", f"rate(container_cpu_seconds_total{host}[10s])", f"pod_info{host} / on () group_left up{host}"]
+        host, start = (
+            f"{{instance='host{rng.randrange(PODS // 4)}:0'}}",
+            max(self.lab.start, end - rng.choice([10_000, MINUTE, 9 * MINUTE])),
+        )
+        texts = [
+            f"up{host}",
+            f"odd_value{host}",
+            f"rate(container_cpu_seconds_total{host}[10s])",
+            f"pod_info{host} / on () group_left up{host}",
+        ]
         queries = [Query(text, start, end, step, 20_000) for text in texts for step in (2000, 3000, 5000, 7000)]
         answers = [node.ask(*query.request()) for query in queries if node.process]
         for query, got in list(zip(queries, answers, strict=False))[-6:]:

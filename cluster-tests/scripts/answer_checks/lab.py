@@ -112,7 +112,14 @@ class Lab:
         pages = b"".join(node.call("/metrics")[1] for node in self.nodes).decode()
         reached = {
             name: int(sum(map(float, re.findall(rf"^koios_query_{name}_total\S* (\S+)", pages, re.M))))
-            for name in ("pushdown_fragments", "frontend_cached_steps", "frontend_sharded", "shared_selects", "slow_heads_skipped", "leased")
+            for name in (
+                "pushdown_fragments",
+                "frontend_cached_steps",
+                "frontend_sharded",
+                "shared_selects",
+                "slow_heads_skipped",
+                "leased",
+            )
         }
         blocks = sum("meta.json" in files for path, _, files in os.walk(self.directory) if "/bucket/" in path[len(self.directory) :])
         print(f"{self.name}: {blocks} blocks, {reached}", flush=True)

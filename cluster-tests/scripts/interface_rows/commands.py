@@ -6,10 +6,9 @@ import shutil
 import time
 from pathlib import Path
 
-from servers import label_blocks
-
 from interface_rows import load
 from interface_rows.routes import QUERY
+from servers import label_blocks
 
 URL = "URL"
 RANGE = [f"--start={int(time.time()) - 600}", f"--end={int(time.time()) + 600}"]

@@ -6,9 +6,8 @@ import time
 import urllib.parse
 import urllib.request
 
-from remote_write import HEADERS, field, varint
-
 from interface_rows.load import EXEMPLARS, FAMILIES, Size
+from remote_write import HEADERS, field, varint
 
 QUERY = "sum by (namespace) (rate(pod_3_total[2m]))"
 # Paths are below /api/v1 unless they begin with a slash. Prometheus has these too.
@@ -46,7 +45,12 @@ OWN |= {path: path for path in ["stores", "blocks", "cluster", "admin/tsdb/undo"
 OWN |= {f"cluster/{path}": f"cluster/{path}" for path in ["overview", "nodes", "scrape-assignments", "coverage", "events", "compactions"]}
 OWN |= {f"cluster/{path}": f"cluster/{path}" for path in ["audit", "rules", "queries", "unused-metrics", "query_stats"]}
 # Sent by POST, once and last.
-CHANGES = {"admin/tsdb/snapshot": "", "admin/tsdb/delete_series": "?match[]=pod_4_total", "admin/tsdb/clean_tombstones": "", "/-/reload": ""}
+CHANGES = {
+    "admin/tsdb/snapshot": "",
+    "admin/tsdb/delete_series": "?match[]=pod_4_total",
+    "admin/tsdb/clean_tombstones": "",
+    "/-/reload": "",
+}
 # For each gRPC service a request by which a Querier of Thanos calls it.
 SERVICES = {
     "Store.Series": "query?query=count(pod_3_total)",
