@@ -203,6 +203,12 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             if partner.is_none() && self.fill_one.is_none() {
                 continue;
             }
+            let other = match partner {
+                Some(p) => self.one.rows[p].col.get(step),
+                None => self.fill_one.map_or(CellRef::None, CellRef::Float),
+            };
+            // As in Prometheus, types that cannot be combined are no match, but a false comparison is one.
+            let Some((point, is_kept)) = self.operate(cell, other) else { continue };
             if let Some(matched) = &mut self.matched
                 && std::mem::replace(&mut matched[g * self.steps + step], true)
                 && self.m.card == MatchCardinality::OneToOne
@@ -213,13 +219,9 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
                 );
                 continue;
             }
-            let other = match partner {
-                Some(p) => self.one.rows[p].col.get(step),
-                None => self.fill_one.map_or(CellRef::None, CellRef::Float),
-            };
-            let Some(point) = self.operate(cell, other) else {
+            if !is_kept {
                 continue;
-            };
+            }
             let target = match last.filter(|(before, _)| *before == partner) {
                 Some((_, target)) => target,
                 None => {
@@ -290,7 +292,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             if self.matched.as_ref().is_some_and(|matched| matched[g * self.steps + step]) {
                 continue;
             }
-            let Some(point) = self.operate(CellRef::Float(fill), cell) else {
+            let Some((point, true)) = self.operate(CellRef::Float(fill), cell) else {
                 continue;
             };
             let drop = self.b.return_bool && self.ctx.delayed();
@@ -317,15 +319,15 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         self.out.rows[target].col.set(step, point);
     }
 
-    /// Applies the operator with its sides in the order of the query.
-    fn operate(&self, many: CellRef<'_>, one: CellRef<'_>) -> Option<CellValue> {
+    /// Applies the operator with its sides in the order of the query. Also returns whether the result is kept.
+    fn operate(&self, many: CellRef<'_>, one: CellRef<'_>) -> Option<(CellValue, bool)> {
         let swapped = self.m.card == MatchCardinality::OneToMany;
         let (l, r) = if swapped { (one, many) } else { (many, one) };
         let (point, keep) = self.ctx.element(self.b.op, l, r, self.span)?;
         if self.b.return_bool {
-            return Some(CellValue::Float(f64::from(u8::from(keep))));
+            return Some((CellValue::Float(f64::from(u8::from(keep))), true));
         }
-        keep.then_some(point)
+        Some((point, keep))
     }
 
     fn result_labels(&self, many: &Labels, one: &Labels) -> Labels {
