@@ -27,7 +27,7 @@ pub(crate) fn group_report(
         };
     }
     let rules = group.rules.iter().zip(&status.rules).filter(|(rule, status)| wanted.has_rule(rule, status));
-    let rules = rules.map(|(rule, status)| rule_report(rule, status, detail, wanted.needs_alerts)).collect();
+    let rules = rules.map(|(rule, status)| rule_report(rule, status, detail)).collect();
     if wanted.needs_alerts {
         return GroupReport { rules, ..named };
     }
@@ -42,8 +42,7 @@ pub(crate) fn group_report(
     }
 }
 
-/// The list of alerts shows no templates.
-fn rule_report(rule: &Rule, status: &RuleStatus, detail: GroupDetail, is_for_alerts: bool) -> RuleReport {
+fn rule_report(rule: &Rule, status: &RuleStatus, detail: GroupDetail) -> RuleReport {
     let outcome = status.outcome.as_ref();
     let report = RuleReport {
         name: rule.name.clone(),
@@ -65,7 +64,7 @@ fn rule_report(rule: &Rule, status: &RuleStatus, detail: GroupDetail, is_for_ale
         state: Some(outcome.map_or("unknown", |_| worst.map_or("inactive", Alert::state)).to_owned()),
         duration: seconds(rule.for_ms),
         keep_firing_for: seconds(rule.keep_firing_ms),
-        annotations: (!is_for_alerts).then(|| rule.annotations.clone()),
+        annotations: Some(rule.annotations.clone()),
         alerts: Some(
             (detail == GroupDetail::Alerts).then(|| status.alerts.iter().map(alert_report).collect()),
         ),
