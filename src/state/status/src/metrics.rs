@@ -20,6 +20,10 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         health(e, input);
     });
     endpoints(e, querier);
+    coordinator(e, querier);
+}
+
+fn coordinator(e: &mut MetricWriter, querier: &Querier) {
     let stats = &querier.coordinator().stats;
     for (reason, n) in stats.by_reason() {
         let help = "Total number of fragments that a node did not serve, by reason. Most are then served by another node.";

@@ -1,7 +1,7 @@
 //! The coordinator: plans a query, asks the nodes that hold its data, and merges what they answer.
 //!
 //! Owns the life of a query (`querier`) and of each of its selects (`select`): its route (`select_plan`), which node is asked
-//! for what (`fragment_plan`, `fragment_scheduler`, `target_routing`), sending the requests (`fan_out`, `hedge`, `query_client`),
+//! for what (`fragment_plan`, `fragment_scheduler`), sending the requests (`fan_out`, `hedge`, `query_client`),
 //! endpoints beside the cluster (`endpoints`), parts that other nodes and clusters evaluate (`pushdown`, `sites`), and
 //! whether the response is complete (`completeness`, `unread_bucket`). Reads local data through `leaf` alone.
 
@@ -31,6 +31,5 @@ pub mod select_plan;
 mod selectors;
 pub mod shared_selects;
 pub mod sites;
-mod target_routing;
 mod tenants;
 pub mod unread_bucket;

@@ -125,7 +125,7 @@ pub struct Querier {
     pub(super) tenancy: Option<Arc<Tenancy>>,
     pub(super) parsed_memory: Arc<koios_tenant::SharedCapacity>,
     pub(super) open_batches: super::shared_selects::OpenBatches,
-    pub(super) demands: super::target_routing::Demands,
+    pub(super) demands: super::select_plan::target_routing::Demands,
     pub(super) usage: koios_metric_usage::MetricUsage,
 }
 

@@ -243,8 +243,11 @@ fn recent_moments() -> [QueryParams; 3] {
 async fn copies_that_differ_in_any_way_are_read_once_also_without_a_node() {
     let check = async |seed: u64| {
         let mut c = with_heads(seed, 60, [1, 1, 12, 12][seed as usize % 4]).await;
+        // It refuses connections, and keeps the nodes of other tests from its port.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
         if seed >= 6 {
-            c.nodes[2].addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+            c.nodes[2].addr = closed.local_addr().unwrap();
         }
         let a = c.coordinator(0);
         let more =

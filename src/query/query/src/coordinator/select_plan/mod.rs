@@ -1,8 +1,10 @@
 //! Plans a select, then fetches it: makes the estimate, lets `route` choose, and follows the route and its fallbacks.
 //!
-//! Two decisions concern several selects and come first: what other `sites` evaluate, and the unions of `shared_selects`.
+//! Three decisions concern several selects and come first: the nodes that `target_routing` leaves out, what other `sites`
+//! evaluate, and the unions of `shared_selects`.
 
 mod route;
+pub(super) mod target_routing;
 
 use std::sync::Arc;
 

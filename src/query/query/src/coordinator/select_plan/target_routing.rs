@@ -48,7 +48,7 @@ struct Demand {
 
 /// By the hash of the instance.
 #[derive(Default)]
-pub(super) struct Demands(Mutex<HashMap<u64, Demand>>);
+pub(in crate::coordinator) struct Demands(Mutex<HashMap<u64, Demand>>);
 
 fn times(select: &Select) -> (i64, i64) {
     (select.min_time_ms, select.max_time_ms)
