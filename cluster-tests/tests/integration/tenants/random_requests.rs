@@ -153,7 +153,8 @@ async fn compare(nodes: &[Node], alone: &[Node], (seed, end_ms): (u64, i64)) {
 #[tokio::test]
 async fn each_tenant_gets_the_answers_of_a_node_with_only_its_data() {
     let (dir, end_ms) = (scratch(), ms());
-    let mut nodes = cluster(dir.path(), 2, "", &[&shared_bucket(dir.path())]).await;
+    let mut nodes =
+        cluster(dir.path(), 2, "", &[&shared_bucket(dir.path()), "--query.cache-min-samples=0"]).await;
     let mut alone = TENANTS.map(|tenant| plain_spec(tenant, dir.path(), "")).map(|spec| spec.start());
 
     for (at, tenant) in TENANTS.into_iter().enumerate() {

@@ -165,6 +165,7 @@ impl Teams {
             "--compact.disable",
             "--enable-feature=exemplar-storage",
             "--label=site=here",
+            "--query.cache-min-samples=0",
             "--rules.all-sites",
             &bucket,
             &endpoint,
