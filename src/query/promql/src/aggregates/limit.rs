@@ -25,7 +25,7 @@ impl Ctx<'_> {
         }
         let counts = counts(&params)?;
         if counts.iter().all(|k| *k < 1) {
-            return Ok(());
+            return self.pick_none(a, tl);
         }
         if a.op != AggOp::Limitk {
             return self.ranked_rows(a, &counts, tl, sink);
@@ -63,6 +63,11 @@ impl Ctx<'_> {
         Ok(())
     }
 
+    /// The operand is evaluated for its errors and annotations, as in Prometheus.
+    fn pick_none(&self, a: &AggregateNode, tl: &Timeline) -> Res<()> {
+        self.rows(&a.expr, tl, &mut |row| self.count_row_work(&row))
+    }
+
     fn ratio_rows(&self, a: &AggregateNode, params: &[f64], tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         if params.iter().any(|r| r.is_nan()) {
             return Err(EvalError::exec("Ratio value is NaN"));
@@ -77,7 +82,7 @@ impl Ctx<'_> {
             }
         }
         if ratios.iter().all(|r| *r == 0.0) {
-            return Ok(());
+            return self.pick_none(a, tl);
         }
         self.rows(&a.expr, tl, &mut |mut row| {
             self.count_row_work(&row)?;

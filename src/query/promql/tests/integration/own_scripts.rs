@@ -22,3 +22,8 @@ fn counters_with_start_timestamps() {
 fn smoothed_over_mixed_samples() {
     passes(include_str!("../scripts/smoothed.test"));
 }
+
+#[test]
+fn aggregations_that_pick_nothing() {
+    passes(include_str!("../scripts/limits.test"));
+}
