@@ -30,12 +30,10 @@ use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.
 const BOUND: usize = 16;
-/// Time between rounds. A small directory is listed in each, and so is a bucket that could not be read.
+/// Time between rounds. A directory is listed in each, and so is a bucket that could not be read.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between the listings of an object store, nanoseconds. Only blocks of other programs wait for them.
 const LIST_INTERVAL_NS: u64 = 100_000_000_000;
-/// A directory is listed in one round for each so many blocks, and at least as often as an object store.
-const BLOCKS_A_ROUND: usize = 1000;
 /// A node that leaves the listing to a peer checks once in this many rounds that it can read the object store.
 const PROBE_ROUNDS: u64 = 3;
 /// How long a caller waits for a read, which lists every object of a large bucket.
@@ -182,8 +180,7 @@ impl CatalogueActor {
         let is_lister = self.storage.catalogue.role.is_lister();
         let is_local = self.storage.bucket.local_root().is_some();
         let age_ns = self.storage.clock.mono_ns().saturating_sub(self.listed_ns.unwrap_or(0));
-        let rounds = (self.storage.view().blocks().len() / BLOCKS_A_ROUND).max(1) as u64;
-        if is_lister && ((is_local && self.round.is_multiple_of(rounds)) || age_ns >= LIST_INTERVAL_NS) {
+        if is_lister && (is_local || age_ns >= LIST_INTERVAL_NS) {
             return ListSource::Bucket;
         }
         ListSource::LastListing { probes: is_lister || is_local || self.round.is_multiple_of(PROBE_ROUNDS) }
@@ -195,6 +192,7 @@ impl CatalogueActor {
         source: ListSource,
         permit: impl Sized + 'static,
     ) -> AtomicResponse<Self, Result<(), RefreshError>> {
+        self.catalogue.iter_mut().for_each(Catalogue::expect_uploads);
         let read = OptionFuture::from(self.start_read(source));
         AtomicResponse::new(Box::pin(read.into_actor(self).map(move |joined, me, _| {
             drop(permit);

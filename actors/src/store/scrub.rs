@@ -24,8 +24,6 @@ const PAUSE: Duration = Duration::from_secs(30);
 const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 /// A pass over a directory is followed by a pause of this many times its length, up to `PAUSE_MAX`.
 const REST_FACTOR: u32 = 100;
-/// That pause is at least this long for each block, because opening many small ones costs more than their bytes.
-const BLOCK_REST: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// Blocks without a new failure after which the scrub of an object store is slow again.
 const QUICK_BLOCKS: usize = 8;
@@ -186,8 +184,7 @@ impl Scrub {
             let is_news = has_failed && !is_known && !is_directory;
             self.quick = if is_news { QUICK_BLOCKS } else { self.quick.saturating_sub(1) };
             if self.queue.is_empty() {
-                let of_blocks = BLOCK_REST * self.setup.storage.view().blocks().len() as u32;
-                let rest = if is_directory { of_blocks.max(self.busy * REST_FACTOR) } else { PAUSE };
+                let rest = if is_directory { self.busy * REST_FACTOR } else { PAUSE };
                 self.due = self.now() + rest.clamp(PAUSE, PAUSE_MAX);
             } else if !is_directory {
                 self.due = self.now() + PAUSE;

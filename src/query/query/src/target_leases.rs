@@ -95,6 +95,12 @@ impl TargetLeases {
         ends.max().map_or(0, |end| end.max(of_last_process()))
     }
 
+    /// Waits for the end of all leases that were granted so far. For data whose instances are not looked at, as an import.
+    pub async fn wait_for_all(&self) {
+        let last_ns = self.instances.lock().0.values().map(|instance| instance.leased_until).max();
+        self.wait(last_ns.unwrap_or(0)).await;
+    }
+
     /// Waits until a write may be confirmed.
     pub async fn wait(&self, until_ns: u64) {
         if let Some(left) = until_ns.checked_sub(self.clock.mono_ns()).filter(|left| *left > 0) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_cluster::{ClusterView, Member};
-use koios_model::{METRIC_NAME, MatchType, Matcher};
+use koios_model::{METRIC_NAME, Matcher};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::request::fragment::FragmentRequest;
@@ -18,15 +18,8 @@ pub(crate) fn name_hash(name: &str) -> u32 {
 
 /// The one value that matchers allow for a label, also if a dashboard writes it as a pattern.
 pub(crate) fn only_value<'a>(matchers: &'a [Matcher], label: &str) -> Option<&'a str> {
-    let value = |m: &'a Matcher| match m.kind {
-        MatchType::Equal => Some(m.value.as_str()),
-        MatchType::Regex => match m.regexp()?.literal_set()? {
-            [value] => Some(value.as_str()),
-            _ => None,
-        },
-        _ => None,
-    };
-    matchers.iter().filter(|m| m.name == label).filter_map(value).find(|value| !value.is_empty())
+    let mut named = matchers.iter().filter(|m| m.name == label).filter_map(Matcher::named_values);
+    named.find(|values| values.len() == 1).map(|values| values[0].as_str())
 }
 
 /// A node whose copies were compared.

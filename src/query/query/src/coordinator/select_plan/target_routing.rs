@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hashbrown::HashMap;
+use koios_chunk::replicas::FIVE_MINUTES;
 use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
 use koios_promql::{QueryParams, QueryPlan, Select, parse};
@@ -30,8 +31,6 @@ const QUERIES_MIN: u64 = 8;
 const BLOCK_TIME_MS: u64 = 30 * 60_000;
 /// Further panels may have longer windows, and instant queries move on. Milliseconds.
 const MARGINS_MS: (i64, i64) = (10 * 60_000, 60_000);
-/// Queries that may read blocks of this resolution read other copies than a comparison. Milliseconds.
-const DOWNSAMPLED_MS: i64 = 300_000;
 /// A lease is of little use after half of its time.
 const TIMEOUT: Duration = Duration::from_nanos(LEASE_NS / 2);
 
@@ -68,9 +67,10 @@ impl Querier {
     ) -> Option<Arc<SparedNodes>> {
         let selects = query.plan.selects();
         let instance = view.peers().next().and_then(|_| only_value(&selects.first()?.matchers, INSTANCE))?;
+        // Queries that may read downsampled blocks read other copies than a comparison.
         let is_alike = |select: &Select| {
             only_value(&select.matchers, INSTANCE) == Some(instance)
-                && resolution_of(select, query.resolution_ms) < DOWNSAMPLED_MS
+                && resolution_of(select, query.resolution_ms) < FIVE_MINUTES
         };
         if !self.limits().push_down || !selects.iter().all(is_alike) {
             return None;

@@ -57,6 +57,9 @@ pub async fn handle(
         ImportRequest { job: params.first("job").unwrap_or_default().to_owned(), scope, body, range, unsent };
     let node = state.node.clone();
     let (data, warnings) = state.run_on_network(async move { node.import(import).await }).await?;
+    if data["series"] != 0 {
+        state.querier.coordinator().target_leases.wait_for_all().await;
+    }
     note.set_series(data["series"].as_u64());
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }
