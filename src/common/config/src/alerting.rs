@@ -42,7 +42,7 @@ impl AlertmanagerConfig {
     /// Reads the fields that Prometheus and Thanos have in common.
     pub(crate) fn read_request(s: &mut Section<'_>) -> Self {
         let mut set = Self { path_prefix: s.string("path_prefix").unwrap_or_default(), ..Self::default() };
-        set.targets.scheme = s.one_of("scheme", Scheme::CHOICES).unwrap_or_default();
+        set.targets.scheme = Scheme::read(s);
         set.timeout_ms = s.nonzero_duration("timeout").unwrap_or(set.timeout_ms);
         set
     }

@@ -1,6 +1,8 @@
 //! HTTP client settings: credentials, TLS, proxy. Scrape jobs, Alertmanagers and remote endpoints have the
 //! same fields inline (`http_config` in Prometheus).
 
+pub(crate) mod address;
+
 use std::path::PathBuf;
 
 use crate::error::ConfigErrors;
@@ -97,7 +99,13 @@ pub fn is_loopback_address(address: &str) -> bool {
         .filter(|(_, port)| !port.ends_with(']'))
         .map_or(authority, |(host, _)| host);
     let last_name = host.trim_end_matches('.').rsplit('.').next().unwrap_or(host);
-    let ip = host.trim_matches(['[', ']']).parse().map(|ip: std::net::IpAddr| ip.to_canonical());
+    let ip = host
+        .trim_matches(['[', ']'])
+        .split('%')
+        .next()
+        .unwrap_or(host)
+        .parse()
+        .map(|ip: std::net::IpAddr| ip.to_canonical());
     scheme == "unix"
         || last_name.eq_ignore_ascii_case("localhost")
         || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
@@ -356,5 +364,7 @@ fn url_with_scheme(s: &mut Section<'_>, name: &'static str, schemes: &[&str]) ->
 /// The error is (cause, fix). It does not quote the URL, whose password may be anywhere in it.
 pub(crate) fn check_url(text: &str) -> Result<(), (String, String)> {
     let fix = "check host and port, and write special characters of a password as `%2F`, `%23` and `%3F`";
-    url::Url::parse(text).map(drop).map_err(|e| (format!("this is not a valid URL: {e}"), fix.to_owned()))
+    url::Url::parse(&crate::split_interface(text).0)
+        .map(drop)
+        .map_err(|e| (format!("this is not a valid URL: {e}"), fix.to_owned()))
 }

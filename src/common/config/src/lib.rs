@@ -1,9 +1,9 @@
 //! Reads and checks the configuration: `prometheus.yml` and the section `koios:`.
 //!
-//! `yaml` parses the text into a tree with positions. Typed readers then convert the tree, and report all
+//! `reader::yaml` parses the text into a tree with positions. Typed readers then convert the tree, and report all
 //! errors of a file in one run, each with file, line, column, cause and fix. This crate also has all
 //! defaults, expands environment variables in external labels, resolves paths, and knows which values are
-//! secret.
+//! secret. `yaml` reads the other YAML files of Koios from the same tree.
 //!
 //! It does not use the network, and it does not read the secret files that a configuration names; the code
 //! that needs the secrets does. Unknown fields are errors.
@@ -53,6 +53,7 @@ pub use error::{ConfigError, ConfigErrors, GeneratedJobError, RelatedLocation, S
 pub use file_digest::digest_files;
 pub use glob::{expand_globs, matches_file_name};
 pub use global::{GlobalConfig, ScrapeLimits};
+pub use http_client::address::{split_interface, url_authority};
 pub use http_client::{
     Authorization, BasicAuth, HttpClientConfig, HttpHeader, MinTlsVersion, ProxyConfig, SecretSource,
     TlsConfig, is_loopback_address, parse_http_client,
@@ -68,6 +69,7 @@ pub use kubernetes_sd::{
 pub use name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 pub use oauth2::{JwtGrant, OAuth2};
 pub use providers::ProviderConfig;
+pub use reader::typed as yaml;
 pub use relabel::{RelabelAction, RelabelRule, parse_relabel_list};
 pub use remote::{
     MetadataConfig, QueueConfig, RemoteReadConfig, RemoteWriteConfig, RemoteWriteProtocol, SigV4,

@@ -35,6 +35,15 @@ impl Scheme {
 
     pub(crate) const CHOICES: &'static [(&'static str, Scheme)] =
         &[("http", Scheme::Http), ("https", Scheme::Https)];
+
+    /// Reads the field `scheme`, whose case does not matter (RFC 3986, section 3.1).
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
+        let written = s.string("scheme").unwrap_or_default();
+        let known = Self::CHOICES.iter().find(|(name, _)| name.eq_ignore_ascii_case(&written));
+        let is_text = !written.is_empty();
+        let reported = || is_text.then(|| s.one_of("scheme", Self::CHOICES))?;
+        known.map(|(_, scheme)| *scheme).or_else(reported).unwrap_or_default()
+    }
 }
 
 /// One scrape job with inherited and default values. Durations are milliseconds.
@@ -258,7 +267,7 @@ impl ScrapeConfig {
         if let Some(path) = s.non_empty("metrics_path") {
             self.metrics_path = path;
         }
-        self.scheme = s.one_of("scheme", Scheme::CHOICES).unwrap_or_default();
+        self.scheme = Scheme::read(s);
         self.honor_labels = s.flag("honor_labels");
         self.honor_timestamps = s.boolean_or("honor_timestamps", true);
         self.track_timestamps_staleness = s.flag("track_timestamps_staleness");

@@ -44,13 +44,15 @@ impl Default for OtlpConfig {
 }
 
 impl OtlpConfig {
+    /// The values of `translation_strategy`.
+    pub const STRATEGIES: [&str; 4] = [
+        "UnderscoreEscapingWithSuffixes",
+        "UnderscoreEscapingWithoutSuffixes",
+        "NoUTF8EscapingWithSuffixes",
+        "NoTranslation",
+    ];
+
     pub(crate) fn read(s: &mut Section<'_>) -> Self {
-        const STRATEGIES: &[(&str, &str)] = &[
-            ("UnderscoreEscapingWithSuffixes", "UnderscoreEscapingWithSuffixes"),
-            ("UnderscoreEscapingWithoutSuffixes", "UnderscoreEscapingWithoutSuffixes"),
-            ("NoUTF8EscapingWithSuffixes", "NoUTF8EscapingWithSuffixes"),
-            ("NoTranslation", "NoTranslation"),
-        ];
         let all = s.flag("promote_all_resource_attributes");
         if all {
             s.exclusive("promote_all_resource_attributes", "promote_resource_attributes");
@@ -71,7 +73,10 @@ impl OtlpConfig {
             disable_target_info: flag("disable_target_info", false),
             ignore_resource_attributes: s.strings("ignore_resource_attributes"),
             promote_resource_attributes: s.strings("promote_resource_attributes"),
-            translation_strategy: s.one_of("translation_strategy", STRATEGIES).unwrap_or("").to_owned(),
+            translation_strategy: s
+                .one_of("translation_strategy", &Self::STRATEGIES.map(|name| (name, name)))
+                .unwrap_or("")
+                .to_owned(),
         }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn of_exec(exec: &Value, cluster: Option<Value>, dir: &Path) ->
     command.envs(exec.items("env").iter().map(|entry| (entry.text("name"), entry.text("value"))));
     let output =
         run(command.args(exec.texts("args", "")).env("KUBERNETES_EXEC_INFO", info.to_string())).await?;
-    let output: Value = serde_saphyr::from_str(&output).unwrap_or_default();
+    let output: Value = koios_config::yaml::read(&output).unwrap_or_default();
     Ok(output.get("status").filter(|status| status.is_object()).ok_or(FAILED)?.clone())
 }
 

@@ -42,8 +42,8 @@ impl Endpoint {
 
 /// Reads the current context, and runs its credential plugin. The error has no content of the file.
 pub(crate) async fn read(path: &Path, now_ms: i64) -> Result<Endpoint, ApiError> {
-    // The message of the parser quotes the file.
-    let documents: Vec<Value> = serde_saphyr::from_multiple(&read_text(path).map_err(|e| e.to_string())?)
+    // A message of the reader may quote a key, and not all secrets of this file are known by their names.
+    let documents: Vec<Value> = koios_config::yaml::read_all(&read_text(path).map_err(|e| e.to_string())?)
         .map_err(|_| "the file is not valid; check it with `kubectl config view`")?;
     let named = |kind: &str, name: String| {
         let mut entries =

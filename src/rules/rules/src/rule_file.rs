@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use koios_config::yaml::{WithLine, read_within};
 use koios_model::format::counted;
 use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::parse;
@@ -11,16 +12,15 @@ use koios_template::Template;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use serde_saphyr::Spanned;
 
 use crate::partial_response::PartialStrategy;
 use crate::rule::{ALERT_NAME, Rule, RuleGroup};
 use crate::rule_set::RuleText;
-use crate::yaml::{YamlDuration, first_document, from_yaml, from_yaml_within, or_default, texts};
+use crate::yaml::{YamlDuration, first_document, from_yaml};
 
 /// Most errors of one file in a message.
 const ERRORS_SHOWN: usize = 20;
-/// Most bytes of a stored group with its aliases expanded, and of the labels that it gives its rules.
+/// Most bytes that aliases add to a stored group, and of the labels that it gives its rules.
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// What a label takes beside its texts, bytes.
 const LABEL_BYTES: usize = 64;
@@ -37,25 +37,25 @@ pub struct RuleError {
     pub what: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawFile {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     groups: Vec<RawGroup>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawGroup {
-    name: Spanned<String>,
+    name: WithLine,
     partial_response_strategy: Option<String>,
     interval: Option<YamlDuration>,
     query_offset: Option<YamlDuration>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     limit: i64,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     rules: Vec<RawRule>,
-    #[serde(default, deserialize_with = "texts")]
+    #[serde(default)]
     labels: BTreeMap<String, String>,
     // The fields of Mimir, which only stored groups may have.
     evaluation_delay: Option<YamlDuration>,
@@ -112,13 +112,13 @@ impl RawGroup {
 struct RawRule {
     record: Option<String>,
     alert: Option<String>,
-    expr: Spanned<String>,
+    expr: WithLine,
     #[serde(rename = "for")]
     hold: Option<YamlDuration>,
     keep_firing_for: Option<YamlDuration>,
-    #[serde(default, deserialize_with = "texts")]
+    #[serde(default)]
     labels: BTreeMap<String, String>,
-    #[serde(default, deserialize_with = "texts")]
+    #[serde(default)]
     annotations: BTreeMap<String, String>,
 }
 
@@ -155,16 +155,16 @@ pub(crate) fn read_dialect(file: &str, text: &str, dialect: Dialect) -> Result<V
         }
         RuleError { file: file.to_owned(), what }
     };
-    if text.trim().is_empty() {
-        return Ok(Vec::new());
-    }
-    let raw: Option<RawFile> = from_yaml(text).map_err(fault)?;
-    check_groups(file, raw.unwrap_or_default().groups, dialect).map_err(fault)
+    let raw: RawFile = from_yaml(text).map_err(fault)?;
+    check_groups(file, raw.groups, dialect).map_err(fault)
 }
 
 /// Checks the YAML of one group, and returns the fields that it sets.
 pub(crate) fn group_as_json(yaml: &str) -> Result<Value, String> {
-    let mut raw: RawGroup = from_yaml_within(yaml, GROUP_BYTES_MAX)?;
+    if first_document(yaml).1.is_some() {
+        return Err("there is a second YAML document (`---`). Send one group in each request".to_owned());
+    }
+    let mut raw: RawGroup = read_within(yaml, GROUP_BYTES_MAX).map_err(|e| e.to_string())?;
     raw.limit = raw.limit.max(0);
     let label_bytes: usize =
         raw.labels.iter().map(|(name, value)| LABEL_BYTES + name.len() + value.len()).sum();
@@ -189,7 +189,7 @@ fn check_groups(file: &str, raw: Vec<RawGroup>, dialect: Dialect) -> Result<Vec<
     let (mut groups, mut names, mut errors) = (Vec::new(), BTreeSet::new(), Vec::new());
     for g in raw {
         let (offset, dialect_error) = (g.offset(), g.dialect_error(dialect));
-        let (line, name) = (g.name.referenced.line(), g.name.value);
+        let (line, name) = (g.name.line, g.name.text);
         errors.extend(dialect_error.map(|why| format!("line {line}: group {name:?}: {why}")));
         if name.is_empty() {
             errors.push(format!("line {line}: the name of a group must not be empty"));
@@ -211,7 +211,7 @@ fn check_groups(file: &str, raw: Vec<RawGroup>, dialect: Dialect) -> Result<Vec<
         };
         let mut rules = Vec::new();
         for raw in g.rules {
-            let line = raw.expr.referenced.line();
+            let line = raw.expr.line;
             match rule(raw, &g.labels) {
                 Ok(rule) => rules.push(Arc::new(rule)),
                 Err(why) => errors.push(format!("line {line}: group {name:?}: {why}")),
@@ -236,7 +236,7 @@ fn check_groups(file: &str, raw: Vec<RawGroup>, dialect: Dialect) -> Result<Vec<
 }
 
 fn rule(r: RawRule, of_group: &BTreeMap<String, String>) -> Result<Rule, String> {
-    let (expr, annotations) = (r.expr.value, r.annotations);
+    let (expr, annotations) = (r.expr.text, r.annotations);
     let (name, alert) = match (r.record.filter(|n| !n.is_empty()), r.alert.filter(|n| !n.is_empty())) {
         (Some(name), None) => (name, false),
         (None, Some(name)) => (name, true),

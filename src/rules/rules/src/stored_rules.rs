@@ -344,7 +344,7 @@ mod tests {
             (format!("{{name: g, labels: {{a: {long}}}, rules: [{many}]}}"), "when it is loaded"),
             (
                 format!("{{name: g, rules: [&a {{record: a, expr: {long}}}, {}]}}", "*a,".repeat(1000)),
-                "budget",
+                "aliases expand",
             ),
         ] {
             let error = put(&rules, "b", &group).unwrap_err().to_string();

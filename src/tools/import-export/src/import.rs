@@ -197,6 +197,7 @@ impl<'a> Uploader<'a> {
                 labels: limit(0),
                 name_bytes: limit(1),
                 value_bytes: limit(2),
+                info_labels: data["labelLimits"][3].is_u64().then(|| limit(3)),
                 ..WriteLimits::default()
             },
             identity: format!("{} {} {}", server.address.shown(), data["storage"], data["tenant"]),

@@ -64,8 +64,8 @@ struct Global {
 }
 
 fn external_labels(yaml: &str) -> Result<Labels, String> {
-    let config: Config = serde_saphyr::from_str(yaml)
-        .map_err(|e| format!("cannot parse its configuration: {}", e.without_snippet()))?;
+    let config: Config =
+        koios_config::yaml::read(yaml).map_err(|e| format!("cannot parse its configuration: {e}"))?;
     let labels = Labels::from_pairs(config.global.external_labels.iter());
     if labels.is_empty() {
         let fix = "set global.external_labels in its configuration, different at each Prometheus";

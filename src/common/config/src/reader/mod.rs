@@ -2,6 +2,9 @@
 
 pub mod document;
 mod overlay;
+pub mod scalars;
 pub mod section_reader;
 pub mod suggest;
+pub mod typed;
 pub mod yaml;
+mod yaml_input;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use koios_model::duration::{BadDuration, parse_duration};
 use koios_model::size::{BadSize, parse_size};
 
+use super::scalars::{boolean, whole_number};
 use super::{overlay, suggest};
 use crate::cluster_part::Marks;
 use crate::error::{ConfigError, ConfigErrors, ERRORS_MAX, RelatedLocation, SourceLocation};
@@ -328,10 +329,9 @@ impl<'a> Section<'a> {
 
     /// Reads a boolean: `true`, `false` and the other spellings of YAML 1.1 that Prometheus accepts.
     pub(crate) fn boolean(&mut self, name: &'static str) -> Option<bool> {
-        self.parsed(name, 1203, |text| match text.to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "y" => Ok(true),
-            "false" | "no" | "off" | "n" => Ok(false),
-            _ => Err((format!("{text:?} is neither true nor false"), "write `true` or `false`".into())),
+        self.parsed(name, 1203, |text| {
+            let fix = || "write `true` or `false`".into();
+            boolean(text).ok_or_else(|| (format!("{text:?} is neither true nor false"), fix()))
         })
     }
 
@@ -513,14 +513,6 @@ impl<'a> Section<'a> {
         let state = if self.has(name) { "is empty" } else { "is missing" };
         self.ctx.error(1103, self.key_span(name), format!("`{name}` {state} in `{}`", self.name), fix);
     }
-}
-
-/// A whole number as YAML may have it. Helm writes large ones as `1e+06`.
-fn whole_number(text: &str) -> Option<u64> {
-    let text = text.replace('_', "");
-    let float = || text.parse::<f64>().ok().filter(|v| v.fract() == 0.0 && (0.0..1e19).contains(v));
-    let hex = || u64::from_str_radix(text.strip_prefix("0x")?, 16).ok();
-    text.parse().ok().or_else(hex).or_else(|| float().map(|v| v as u64))
 }
 
 /// Reads a single value with its position. A list or a mapping is reported.

@@ -1,20 +1,21 @@
 //! Parses YAML into a tree of nodes with their positions in the file.
 //!
-//! Builds the tree from parser events (granit-parser, the event layer of serde-saphyr) and handles anchors,
+//! Builds the tree from parser events and handles anchors,
 //! aliases, `<<` merges and duplicate keys. Scalars are kept as text, so `0x10`, `yes` and `1` are unchanged
 //! in a string field. The type of a plain scalar depends on the field that reads it.
 //!
-//! Limits: the parser allows 255 levels of nesting; the tree has at most `NODES_MAX` nodes after aliases are
-//! expanded.
+//! Limits: `DEPTH_MAX` levels of nesting, and `COPIED_BYTES_MAX` for the copies that anchors and aliases make.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use serde_saphyr::granit_parser::{Event, Marker, Parser, ScalarStyle, Span as RawSpan, Tag};
+use granit_parser::{Event, Marker, Parser, ScalarStyle, Span as RawSpan, StrInput, Tag};
 
-/// Maximum number of nodes in a file after aliases are expanded.
-const NODES_MAX: usize = 1_000_000;
-/// Maximum number of keys in a mapping. There is a limit because each key is compared with all others.
-const KEYS_MAX: usize = 10_000;
+use super::yaml_input::YamlInput;
+
+/// Enough for 10,000 tenants that share an anchor with 100 limits. A value counts with its memory.
+pub(crate) const COPIED_BYTES_MAX: usize = 256 << 20;
+/// As in the parser, which does not see aliases. Trees are read recursively.
+const DEPTH_MAX: usize = 255;
 
 /// A position in the file: line and column from 1, length in characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,8 +37,6 @@ impl YamlSpan {
 pub(crate) struct YamlNode {
     pub(crate) span: YamlSpan,
     pub(crate) kind: YamlKind,
-    /// Number of nodes in this subtree, including this one.
-    weight: usize,
 }
 
 /// Type and content of a value.
@@ -86,14 +85,14 @@ impl YamlError {
 impl From<YamlKind> for YamlNode {
     /// A node that is in no file.
     fn from(kind: YamlKind) -> Self {
-        Self { span: YamlSpan::default(), kind, weight: 1 }
+        Self { span: YamlSpan::default(), kind }
     }
 }
 
 impl YamlNode {
     /// A null node, also used for a missing value.
     pub(crate) fn null(span: YamlSpan) -> Self {
-        Self { span, kind: YamlKind::Null, weight: 1 }
+        Self { span, kind: YamlKind::Null }
     }
 
     pub(crate) fn is_null(&self) -> bool {
@@ -120,6 +119,21 @@ impl YamlNode {
         }
     }
 
+    /// The memory of this subtree in bytes, and its depth.
+    fn size(&self) -> (usize, usize) {
+        let add = |(bytes, depth): (usize, usize), (key, node): (&str, &Self)| {
+            let (of_node, below) = node.size();
+            (bytes + key.len() + of_node, depth.max(below + 1))
+        };
+        let own = (size_of::<YamlEntry>(), 0);
+        match &self.kind {
+            YamlKind::Null => own,
+            YamlKind::Scalar { text, .. } => (own.0 + text.len(), 0),
+            YamlKind::Seq(nodes) => nodes.iter().map(|node| ("", node)).fold(own, add),
+            YamlKind::Map(entries) => entries.iter().map(|e| (e.key.as_str(), &e.value)).fold(own, add),
+        }
+    }
+
     /// The type of the value, for messages.
     pub(crate) fn describe(&self) -> &'static str {
         match &self.kind {
@@ -134,14 +148,43 @@ impl YamlNode {
     }
 }
 
-/// Parses one document. An empty text results in a null node.
+/// The documents of a text that are not empty. Templates leave empty ones behind.
+#[derive(Default)]
+pub(crate) struct Documents {
+    /// With the start of each document.
+    pub(crate) roots: Vec<(YamlSpan, YamlNode)>,
+    /// The first tag that Prometheus would leave out without a word, such as `!vault`.
+    unknown_tag: Option<Box<YamlError>>,
+}
+
+impl Documents {
+    /// The one document, or a null node.
+    pub(crate) fn only(mut self) -> Result<YamlNode, Box<YamlError>> {
+        if let Some((start, _)) = self.roots.get(1) {
+            let cause = "a second YAML document starts here and would be ignored";
+            return Err(YamlError::new(1004, *start, cause, "remove the `---` and merge the two documents"));
+        }
+        Ok(self.roots.pop().map_or(YamlNode::null(YamlSpan::START), |(_, root)| root))
+    }
+}
+
+/// Parses a configuration: one document, without unknown tags. An empty text results in a null node.
 pub(crate) fn parse(text: &str, file: u32) -> Result<YamlNode, Box<YamlError>> {
-    let mut builder = Builder::default();
-    for step in Parser::new_from_str(text) {
+    let mut documents = parse_documents(text, file, COPIED_BYTES_MAX)?;
+    documents.unknown_tag.take().map_or_else(|| documents.only(), Err)
+}
+
+pub(crate) fn parse_documents(
+    text: &str,
+    file: u32,
+    copied_bytes_max: usize,
+) -> Result<Documents, Box<YamlError>> {
+    let mut builder = Builder { copied_bytes_max, ..Builder::default() };
+    for step in Parser::new(YamlInput(StrInput::new(text))) {
         let (event, span) = step.map_err(|e| syntax(&e.info(), *e.marker(), text, file))?;
         builder.event(event, location(&span, file))?;
     }
-    Ok(builder.root.unwrap_or_else(|| YamlNode::null(YamlSpan::START)))
+    Ok(builder.documents)
 }
 
 fn syntax(info: &str, mark: Marker, text: &str, file: u32) -> Box<YamlError> {
@@ -203,10 +246,11 @@ enum Items {
 struct Builder {
     stack: Vec<Open>,
     anchors: HashMap<usize, YamlNode>,
-    root: Option<YamlNode>,
+    documents: Documents,
     /// Start of the current document.
     document: YamlSpan,
-    total: usize,
+    copied_bytes: usize,
+    copied_bytes_max: usize,
 }
 
 impl Builder {
@@ -214,16 +258,21 @@ impl Builder {
         if let Event::Scalar { tag: Some(tag), .. }
         | Event::SequenceStart { tag: Some(tag), .. }
         | Event::MappingStart { tag: Some(tag), .. } = &event
+            && let Err(error) = check_tag(tag, span)
         {
-            check_tag(tag, span)?;
+            // Without the tag, the value would be its base64.
+            if tag.suffix() == "binary" {
+                return Err(error);
+            }
+            self.documents.unknown_tag.get_or_insert(error);
         }
         match event {
             Event::DocumentStart { .. } => self.document = span,
             Event::Alias { anchor_id: id, .. } => {
                 let cause = "this alias refers to a value that contains it";
                 let cycle = || YamlError::new(1003, span, cause, "write the value out");
-                let node = self.anchors.get(&id).cloned().ok_or_else(cycle)?;
-                self.put(YamlNode { span, ..node }, 0)?;
+                self.count_copy(self.anchors.get(&id).ok_or_else(cycle)?.size(), span)?;
+                self.put(YamlNode { span, kind: self.anchors[&id].kind.clone() }, 0)?;
             }
             Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let forced = tag.is_some_and(|t| t.suffix() == "str");
@@ -231,7 +280,7 @@ impl Builder {
                 let null = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let kind =
                     if null { YamlKind::Null } else { YamlKind::Scalar { text: text.into_owned(), plain } };
-                self.put(YamlNode { span, kind, weight: 1 }, anchor)?;
+                self.put(YamlNode { span, kind }, anchor)?;
             }
             Event::SequenceStart { anchor_id: anchor, .. } => {
                 self.stack.push(Open { span, anchor, items: Items::Seq(Vec::new()) })
@@ -249,53 +298,46 @@ impl Builder {
     fn close(&mut self) -> Result<(), Box<YamlError>> {
         let open = self.stack.pop().expect("BUG: the YAML parser closed a collection it did not open");
         let mut span = open.span;
-        let (kind, weight) = match open.items {
-            Items::Seq(nodes) => {
-                let weight = 1 + nodes.iter().map(|n| n.weight).sum::<usize>();
-                (YamlKind::Seq(nodes), weight)
-            }
+        let kind = match open.items {
+            Items::Seq(nodes) => YamlKind::Seq(nodes),
             Items::Map { mut entries, merges, .. } => {
-                for merge in merges {
-                    merge_into(&mut entries, merge)?;
+                check_keys(&entries)?;
+                if !merges.is_empty() {
+                    let mut keys = entries.iter().map(|e| e.key.clone()).collect();
+                    merges.into_iter().try_for_each(|merge| merge_into(&mut entries, &mut keys, merge))?;
                 }
                 if let Some(first) = entries.first().filter(|e| e.key_span.line == span.line) {
                     span.len = first.key_span.len;
                 }
-                let weight = 1 + entries.iter().map(|e| e.value.weight).sum::<usize>();
-                (YamlKind::Map(entries), weight)
+                YamlKind::Map(entries)
             }
         };
-        self.put(YamlNode { span, kind, weight }, open.anchor)
+        self.put(YamlNode { span, kind }, open.anchor)
+    }
+
+    fn count_copy(&mut self, (bytes, depth): (usize, usize), span: YamlSpan) -> Result<(), Box<YamlError>> {
+        self.copied_bytes += bytes;
+        if self.copied_bytes <= self.copied_bytes_max && self.stack.len() + depth <= DEPTH_MAX {
+            return Ok(());
+        }
+        let megabytes = self.copied_bytes_max >> 20;
+        let cause = format!("the aliases expand to more than {megabytes} MB or {DEPTH_MAX} levels");
+        Err(YamlError::new(1005, span, cause, "split the file, or use fewer nested aliases"))
     }
 
     fn put(&mut self, node: YamlNode, anchor: usize) -> Result<(), Box<YamlError>> {
-        self.total = self.total.saturating_add(node.weight);
-        if self.total > NODES_MAX * 4 || node.weight > NODES_MAX {
-            let cause = format!("more than {NODES_MAX} values after aliases are expanded");
-            return Err(YamlError::new(
-                1005,
-                node.span,
-                cause,
-                "split the file, or use fewer nested aliases",
-            ));
-        }
         if anchor != 0 {
+            self.count_copy(node.size(), node.span)?;
             self.anchors.insert(anchor, node.clone());
         }
         match self.stack.last_mut().map(|o| &mut o.items) {
-            // Templates leave empty documents behind.
             None if node.is_null() => {}
-            None if self.root.is_some() => {
-                let cause = "a second YAML document starts here and would be ignored";
-                let fix = "remove the `---` and merge the two documents";
-                return Err(YamlError::new(1004, self.document, cause, fix));
-            }
-            None => self.root = Some(node),
+            None => self.documents.roots.push((self.document, node)),
             Some(Items::Seq(nodes)) => nodes.push(node),
             Some(Items::Map { entries, key, merges }) => match key.take() {
                 None => *key = Some(key_of(node)?),
                 Some((name, _)) if name == "<<" => merges.push(node),
-                Some((key, key_span)) => add_entry(entries, YamlEntry { key, key_span, value: node })?,
+                Some((key, key_span)) => entries.push(YamlEntry { key, key_span, value: node }),
             },
         }
         Ok(())
@@ -313,34 +355,32 @@ fn key_of(node: YamlNode) -> Result<(String, YamlSpan), Box<YamlError>> {
     }
 }
 
-fn add_entry(entries: &mut Vec<YamlEntry>, entry: YamlEntry) -> Result<(), Box<YamlError>> {
-    let YamlEntry { key, key_span, .. } = &entry;
-    if let Some(first) = entries.iter().find(|e| e.key == *key) {
-        let cause = format!("`{key}` is set twice in the same mapping");
-        let error = YamlError::new(1002, *key_span, cause, "keep one of the two, or merge their contents");
-        return Err(error.related(first.key_span, format!("`{key}` is first set here")).into());
+fn check_keys(entries: &[YamlEntry]) -> Result<(), Box<YamlError>> {
+    let mut seen = HashMap::with_capacity(entries.len());
+    for YamlEntry { key, key_span, .. } in entries {
+        if let Some(first) = seen.insert(key, *key_span) {
+            let cause = format!("`{key}` is set twice in the same mapping");
+            let error =
+                YamlError::new(1002, *key_span, cause, "keep one of the two, or merge their contents");
+            return Err(error.related(first, format!("`{key}` is first set here")).into());
+        }
     }
-    if entries.len() >= KEYS_MAX {
-        let cause = format!("more than {KEYS_MAX} keys in one mapping");
-        return Err(YamlError::new(1005, *key_span, cause, "split the mapping"));
-    }
-    entries.push(entry);
     Ok(())
 }
 
 /// Adds the entries of a merged mapping. Keys of the mapping itself take precedence over merged ones, and
 /// earlier merges over later ones.
-fn merge_into(entries: &mut Vec<YamlEntry>, merge: YamlNode) -> Result<(), Box<YamlError>> {
+fn merge_into(
+    entries: &mut Vec<YamlEntry>,
+    keys: &mut HashSet<String>,
+    merge: YamlNode,
+) -> Result<(), Box<YamlError>> {
     match merge.kind {
         YamlKind::Map(from) => {
-            for entry in from {
-                if !entries.iter().any(|e| e.key == entry.key) {
-                    entries.push(entry);
-                }
-            }
+            entries.extend(from.into_iter().filter(|entry| keys.insert(entry.key.clone())));
             Ok(())
         }
-        YamlKind::Seq(maps) => maps.into_iter().try_for_each(|m| merge_into(entries, m)),
+        YamlKind::Seq(maps) => maps.into_iter().try_for_each(|m| merge_into(entries, keys, m)),
         YamlKind::Null => Ok(()),
         YamlKind::Scalar { .. } => {
             let cause = "`<<` needs a mapping, this is a single value";
@@ -351,7 +391,9 @@ fn merge_into(entries: &mut Vec<YamlEntry>, merge: YamlNode) -> Result<(), Box<Y
 
 fn check_tag(tag: &Tag, span: YamlSpan) -> Result<(), Box<YamlError>> {
     let core = tag.handle() == "tag:yaml.org,2002:" || tag.handle() == "!!";
-    if core && matches!(tag.suffix(), "str" | "int" | "float" | "bool" | "null" | "seq" | "map") {
+    // yq writes `!!merge`.
+    let known = ["str", "int", "float", "bool", "null", "seq", "map", "merge", "timestamp"];
+    if core && known.contains(&tag.suffix()) {
         return Ok(());
     }
     let cause = format!("the YAML tag `{}{}` is not supported here", tag.handle(), tag.suffix());

@@ -179,8 +179,6 @@ fn hostile_yaml_is_bounded() {
     assert_eq!(parse(&text, "").unwrap_err().0[0].number, 1005);
     let deep = "[".repeat(100_000);
     assert_eq!(parse(&deep, "").unwrap_err().0[0].number, 1001);
-    let wide: String = (0..20_000).map(|i| format!("k{i}: 1\n")).collect();
-    assert_eq!(parse(&wide, "").unwrap_err().0[0].number, 1005);
     let many: String = (0..5000).map(|i| format!("k{i}: 1\n")).collect();
     assert_eq!(parse(&many, "").unwrap_err().0.len(), 200);
 }

@@ -1,5 +1,6 @@
 //! What a Prometheus object enforces on the objects of teams: the label of their namespace, and limits.
 
+use koios_config::yaml::{self, whole_number};
 use koios_config::{ScrapeConfig, ScrapeLimits};
 use koios_model::Matcher;
 use koios_model::size::parse_size;
@@ -44,10 +45,12 @@ impl Enforcement {
     pub fn read(spec: &Value) -> Result<Self, String> {
         let switch = |field: &str| match &spec[field] {
             Value::Null => Ok(false),
-            value => value.as_bool().ok_or_else(|| format!("`{field}` must be true or false")),
+            value => yaml::flag(value).ok_or_else(|| format!("`{field}` must be true or false")),
         };
         // kube-prometheus-stack writes `false` for a setting that is off.
-        let given = |field: &str| Some(text(&spec[field])).filter(|text| !text.is_empty() && text != "false");
+        let given = |field: &str| {
+            Some(text(&spec[field])).filter(|text| !text.is_empty() && yaml::boolean(text) != Some(false))
+        };
         let count = |field| {
             given(field).map_or(Ok(0), |text| {
                 whole_number(&text).ok_or_else(|| format!("`{field}` must be a whole number"))
@@ -142,12 +145,4 @@ impl Enforcement {
         }
         rule["expr"] = expr.to_string().into();
     }
-}
-
-/// Helm writes large numbers as `1e+06`.
-fn whole_number(text: &str) -> Option<u64> {
-    text.parse::<f64>()
-        .ok()
-        .filter(|number| *number >= 0.0 && number.fract() == 0.0)
-        .map(|number| number as u64)
 }

@@ -3,6 +3,7 @@
 //! An object chooses the server that gets them. So by default only those in the namespace of the nodes may: whoever can
 //! write there has the credentials anyway. The files of a scrape class are the operator's choice, and are not checked.
 
+use koios_config::yaml::flag;
 use koios_config::{ProviderConfig, ScrapeConfig, SecretSource};
 use koios_http_client::credentials::env;
 use serde_json::Value;
@@ -24,15 +25,15 @@ pub(super) struct NodeAccess {
 impl NodeAccess {
     pub fn read(field: &Value) -> Result<Self, String> {
         // kube-prometheus-stack writes `false` for a setting that is not given.
-        if *field != false {
+        if flag(field) != Some(false) {
             check_fields(field, &["deny", "allowedNamespaces"]).map_err(|why| format!("`{FIELD}`: {why}"))?;
         }
         let (deny, namespaces) = (&field["deny"], &field["allowedNamespaces"]);
-        if !(deny.is_null() || deny.is_boolean()) || !(namespaces.is_null() || namespaces.is_array()) {
+        if !(deny.is_null() || flag(deny).is_some()) || !(namespaces.is_null() || namespaces.is_array()) {
             return Err(format!("`{FIELD}`: `deny` must be true or false, and `allowedNamespaces` a list"));
         }
         let allowed_namespaces = items(namespaces).map(|name| text(name).into_owned()).collect();
-        Ok(Self { deny: deny.as_bool(), allowed_namespaces })
+        Ok(Self { deny: flag(deny), allowed_namespaces })
     }
 
     /// Takes the namespace of the nodes or of the Prometheus object, which is empty if there is none.

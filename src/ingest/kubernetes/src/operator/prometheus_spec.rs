@@ -66,7 +66,7 @@ impl PrometheusSpec {
     }
 
     pub(super) fn parse(yaml: &str) -> Result<Self, String> {
-        let file: Value = serde_saphyr::from_str(yaml).map_err(|e| e.without_snippet().to_string())?;
+        let file: Value = koios_config::yaml::read(yaml).map_err(|e| e.to_string())?;
         let known = ["serviceDiscoveryRole", "scrapeClasses", "podTargetLabels", node_access::FIELD];
         let is_whole_object = !file["kind"].is_null();
         if !is_whole_object {
@@ -122,7 +122,7 @@ impl PrometheusSpec {
         if text(&class["name"]).is_empty() || count("name") > 1 {
             return Err("each class needs a `name` of its own".to_owned());
         }
-        if class["default"] == true && count("default") > 1 {
+        if koios_config::yaml::flag(&class["default"]) == Some(true) && count("default") > 1 {
             return Err("only one class can be the default".to_owned());
         }
         let object = json!({ "scrapeClass": class["name"] });
@@ -137,7 +137,11 @@ impl PrometheusSpec {
     pub(super) fn class_of(&self, object: &Value) -> Result<&Value, String> {
         let name = text(&object["scrapeClass"]);
         if name.is_empty() {
-            return Ok(self.classes.iter().find(|class| class["default"] == true).unwrap_or(&Value::Null));
+            return Ok(self
+                .classes
+                .iter()
+                .find(|class| koios_config::yaml::flag(&class["default"]) == Some(true))
+                .unwrap_or(&Value::Null));
         }
         self.classes.iter().find(|class| text(&class["name"]) == name).ok_or_else(|| {
             format!(

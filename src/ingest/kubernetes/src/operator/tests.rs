@@ -99,7 +99,7 @@ scrapeClasses:
 fn an_object_with_a_scrape_class_is_one_with_the_settings_of_the_class() {
     let [prometheus, none] =
         [CLASSES, ""].map(|classes| PrometheusSpec::parse(&format!("{WITH_FILES}{classes}")).unwrap());
-    let yaml = |text: String| serde_saphyr::from_str::<Value>(&text).unwrap();
+    let yaml = |text: String| koios_config::yaml::read::<Value>(&text).unwrap();
     let mesh = "fallbackScrapeProtocol: PrometheusText0.0.4, attachMetadata: {node: true}";
     let (tls, drop) = ("caFile: /ca, certFile: /cert, keyFile: /key", "{action: LabelDrop, regex: a}");
     let (secret, class) = ("{name: s, key: k}", "{targetLabel: class, replacement: plain}");
@@ -147,7 +147,7 @@ fn mistakes_in_the_prometheus_spec_are_named() {
         ("scrapeClass: []", "unknown field \"scrapeClass\""),
         ("- a", "expected a mapping"),
         ("arbitraryFSAccessThroughSMs: true", "expected a mapping"),
-        ("arbitraryFSAccessThroughSMs: {deny: 'no'}", "true or false"),
+        ("arbitraryFSAccessThroughSMs: {deny: never}", "true or false"),
         ("arbitraryFSAccessThroughSMs: {allowedNamespaces: a}", "a list"),
         ("scrapeClasses: {name: a}", "must be a list"),
         ("serviceDiscoveryRole: Pod", "EndpointSlice"),

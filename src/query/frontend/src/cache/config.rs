@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use koios_config::yaml;
 use koios_model::duration::parse_duration;
 use koios_model::size::parse_size;
 use koios_store::endpoints::spec::EndpointSpec;
@@ -53,7 +54,8 @@ struct YamlFields(Map<String, Value>);
 
 fn text(value: &Value) -> Option<String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    (!["", "0", "0s", "null", "false", "{}", "[]"].contains(&text.as_str())).then_some(text)
+    let is_unset = ["", "0", "0s", "null", "{}", "[]"].contains(&text.as_str());
+    (!is_unset && yaml::boolean(&text) != Some(false)).then_some(text)
 }
 
 impl YamlFields {
@@ -63,6 +65,11 @@ impl YamlFields {
 
     fn text(&mut self, name: &str) -> Option<String> {
         text(&self.0.remove(name)?)
+    }
+
+    /// A text that may also be `0` or `no`.
+    fn free_text(&mut self, name: &str) -> Option<String> {
+        yaml::text(&self.0.remove(name)?).filter(|text| !text.is_empty())
     }
 
     fn read<T>(
@@ -96,10 +103,10 @@ impl YamlFields {
     fn redis(&mut self) -> Result<RedisConfig, String> {
         let mut login =
             RedisConnectionInfo::default().set_db(self.read("db", "1", |n| n.parse().ok())?.unwrap_or(0));
-        if let Some(name) = self.text("username") {
+        if let Some(name) = self.free_text("username") {
             login = login.set_username(name);
         }
-        if let Some(password) = self.text("password") {
+        if let Some(password) = self.free_text("password") {
             login = login.set_password(password);
         }
         let (mut files, mut tls) = (self.section("tls_config"), None);
@@ -110,7 +117,7 @@ impl YamlFields {
             tls = Some(TlsCertificates { client_tls, root_cert: files.file("ca_file")? });
         }
         self.0.extend(files.0);
-        Ok(RedisConfig { login, tls, master_name: self.text("master_name") })
+        Ok(RedisConfig { login, tls, master_name: self.free_text("master_name") })
     }
 
     fn remote(&mut self, is_redis: bool) -> Result<RemoteConfig, String> {
@@ -164,10 +171,8 @@ impl CacheConfig {
 
     fn read_yaml(&mut self, yaml: &str) -> Result<Vec<String>, String> {
         const FORM: &str = "Write `type:` with IN-MEMORY, MEMCACHED or REDIS, and its fields under `config:`";
-        let root: Value = serde_saphyr::from_str(yaml).map_err(|e| {
-            let place = e.location().map(|l| format!(" at line {} column {}", l.line(), l.column()));
-            format!("invalid YAML{}. {FORM}", place.unwrap_or_default())
-        })?;
+        let root: Value = yaml::read(yaml)
+            .map_err(|e| format!("invalid YAML at line {} column {}. {FORM}", e.line, e.column))?;
         if root.is_null() {
             return Ok(Vec::new());
         }

@@ -81,7 +81,7 @@ fn read_groups(path: &Path, raw: &RawFile, warnings: &mut Vec<String>) -> Result
 
 fn run(path: &Path, is_selected: &dyn Fn(&str) -> bool, report: &mut UnitReport) -> Result<(), String> {
     let text = read_text(path)?;
-    let raw = from_yaml::<Option<RawFile>>(&text)?.unwrap_or_default();
+    let raw = from_yaml::<RawFile>(&text)?;
     let groups = read_groups(path, &raw, &mut report.warnings)?;
     let interval_ms = raw.evaluation_interval.map(|i| i.0).filter(|ms| *ms > 0).unwrap_or(MINUTE_MS);
     let load = |group| {

@@ -62,11 +62,8 @@ struct RawPipeline {
     max_retry_delay: Option<String>,
 }
 
-pub(super) fn read(
-    config: Option<serde_json::Value>,
-    ignored: &mut Vec<String>,
-) -> Result<AzureConfig, ObjstoreError> {
-    let mut raw: Raw = section("AZURE", config)?;
+pub(super) fn read(yaml: &str, ignored: &mut Vec<String>) -> Result<AzureConfig, ObjstoreError> {
+    let mut raw: Raw = section("AZURE", yaml)?;
     let p = &raw.pipeline_config;
     record_ignored(
         ignored,
@@ -91,7 +88,12 @@ pub(super) fn read(
     let parts = [raw.az_tenant_id, raw.client_id, raw.client_secret];
     let tries = p.max_tries.or(raw.max_retries);
     Ok(AzureConfig {
-        http: http::read(raw.http_config, endpoint.starts_with("http://"), tries, ignored)?,
+        http: http::read(
+            raw.http_config,
+            endpoint.to_ascii_lowercase().starts_with("http://"),
+            tries,
+            ignored,
+        )?,
         account,
         key,
         signature: connection_part(&connected, SIGNATURE),

@@ -43,11 +43,11 @@ struct Raw {
 }
 
 pub(super) fn read(
-    config: Option<serde_json::Value>,
+    yaml: &str,
     env: &dyn Fn(&str) -> Option<String>,
     ignored: &mut Vec<String>,
 ) -> Result<GcsConfig, ObjstoreError> {
-    let raw: Raw = section("GCS", config)?;
+    let raw: Raw = section("GCS", yaml)?;
     record_ignored(
         ignored,
         &[("use_grpc", raw.use_grpc.is_some()), ("grpc_conn_pool_size", raw.grpc_conn_pool_size.is_some())],

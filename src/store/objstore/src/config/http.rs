@@ -6,7 +6,6 @@ use std::time::Duration;
 use koios_config::{SecretSource, TlsConfig};
 use koios_model::duration::parse_duration;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::config::{config_error, record_ignored};
 use crate::error::ObjstoreError;
@@ -43,11 +42,11 @@ pub struct HttpConfig {
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct RawHttp {
-    idle_conn_timeout: Option<Value>,
-    response_header_timeout: Option<Value>,
+    idle_conn_timeout: Option<String>,
+    response_header_timeout: Option<String>,
     insecure_skip_verify: bool,
-    tls_handshake_timeout: Option<Value>,
-    expect_continue_timeout: Option<Value>,
+    tls_handshake_timeout: Option<String>,
+    expect_continue_timeout: Option<String>,
     max_idle_conns: Option<u32>,
     max_idle_conns_per_host: Option<u32>,
     max_conns_per_host: Option<u32>,
@@ -72,10 +71,9 @@ pub(super) fn read(
     retries: Option<usize>,
     ignored: &mut Vec<String>,
 ) -> Result<HttpConfig, ObjstoreError> {
-    let duration = |name: &str, value: &Option<Value>, default: u64| {
+    let duration = |name: &str, value: &Option<String>, default: u64| {
         let Some(value) = value else { return Ok(Duration::from_secs(default)) };
-        // `0` needs no unit, so YAML reads it as a number.
-        match parse_duration(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)) {
+        match parse_duration(value) {
             Ok(0) => Ok(NO_LIMIT),
             Ok(ms) => Ok(Duration::from_millis(ms as u64)),
             Err(e) => {

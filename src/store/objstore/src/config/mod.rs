@@ -10,12 +10,12 @@ pub mod flags;
 mod gcs;
 mod http;
 mod s3;
-mod texts;
 
 use std::path::{Path, PathBuf};
 
+use koios_config::yaml;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 pub use azure::AzureConfig;
 pub use gcs::GcsConfig;
@@ -86,7 +86,9 @@ pub struct HedgingConfig {
 struct Raw {
     #[serde(rename = "type")]
     kind: String,
-    config: Option<serde_json::Value>,
+    /// Read by the provider.
+    #[serde(rename = "config")]
+    _config: Option<IgnoredAny>,
     prefix: Option<String>,
     hedging_config: Option<RawHedging>,
 }
@@ -104,10 +106,9 @@ struct RawHedging {
     quantile: Option<f64>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
 struct RawDirectory {
-    #[serde(default)]
     directory: String,
 }
 
@@ -163,24 +164,20 @@ impl BucketConfig {
     }
 
     fn read(yaml: &str, base: &Path, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, ObjstoreError> {
-        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
-        let mut raw: Raw = serde_saphyr::from_str_with_options(yaml, options).map_err(|e| {
-            let place =
-                e.location().map(|l| format!(" line {} column {}", l.line(), l.column())).unwrap_or_default();
+        let raw: Raw = yaml::read(yaml).map_err(|e| {
             let fix = "write `type: FILESYSTEM` and `config: {directory: /path}`";
-            config_error(&place, &e.without_snippet().to_string(), fix)
+            config_error(&format!(" line {} column {}", e.line, e.column), &e.cause, fix)
         })?;
-        raw.config.iter_mut().for_each(|config| texts::restore(yaml, config));
         let mut ignored = Vec::new();
         let provider = match raw.kind.to_ascii_uppercase().as_str() {
             "FILESYSTEM" => {
-                let directory = section::<RawDirectory>("FILESYSTEM", raw.config)?.directory;
+                let directory = section::<RawDirectory>("FILESYSTEM", yaml)?.directory;
                 let directory = required("FILESYSTEM", "directory", directory)?;
                 Provider::Filesystem(base.join(directory))
             }
-            "S3" => Provider::S3(Box::new(s3::read(raw.config, env, &mut ignored)?)),
-            "GCS" => Provider::Gcs(Box::new(gcs::read(raw.config, env, &mut ignored)?)),
-            "AZURE" => Provider::Azure(Box::new(azure::read(raw.config, &mut ignored)?)),
+            "S3" => Provider::S3(Box::new(s3::read(yaml, env, &mut ignored)?)),
+            "GCS" => Provider::Gcs(Box::new(gcs::read(yaml, env, &mut ignored)?)),
+            "AZURE" => Provider::Azure(Box::new(azure::read(yaml, &mut ignored)?)),
             kind if OTHERS.contains(&kind) => {
                 let cause = format!("type {kind} is known but not supported by this version");
                 let fix = "most object stores also support the S3 API: use type S3 with their endpoint";
@@ -234,32 +231,24 @@ pub fn expand(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<String
     if unset.is_empty() {
         return Ok(out);
     }
-    // The library gives up on large files. Then only what is certainly a comment counts as one.
-    let values = serde_saphyr::from_str::<serde_json::Value>(&out)
-        .map_or_else(|_| out.lines().map(without_comment).collect(), |values| values.to_string());
+    // Invalid YAML has no comments that could be told from values.
+    let values =
+        yaml::read_all(&out).map_or_else(|_| out.clone(), |all| serde_json::Value::Array(all).to_string());
     let used = unset.into_iter().find(|name| values.contains(&format!("$({name})")));
     used.map_or(Ok(out), |name| Err(UnsetVariable(name.to_owned())))
 }
 
-fn without_comment(line: &str) -> &str {
-    let before = if line.starts_with('#') { "" } else { line.split(" #").next().unwrap_or(line) };
-    if before.contains(['"', '\'']) { line } else { before }
-}
-
 /// Parses the `config` section of a provider.
-fn section<T: DeserializeOwned>(kind: &str, config: Option<serde_json::Value>) -> Result<T, ObjstoreError> {
-    let mut config = config.filter(|c| !c.is_null()).unwrap_or_else(|| serde_json::json!({}));
-    without_nulls(&mut config);
-    let (place, fix) = (format!(" in the {kind} section"), "see Thanos' documentation of this type");
-    serde_json::from_value(config).map_err(|e| config_error(&place, &e.to_string(), fix))
-}
-
-/// Removes keys without a value, because Go's YAML reader ignores them.
-fn without_nulls(value: &mut serde_json::Value) {
-    if let Some(map) = value.as_object_mut() {
-        map.retain(|_, v| !v.is_null());
-        map.values_mut().for_each(without_nulls);
+fn section<T: DeserializeOwned + Default>(kind: &str, yaml: &str) -> Result<T, ObjstoreError> {
+    #[derive(Deserialize)]
+    struct File<T> {
+        config: Option<T>,
     }
+    let file: File<T> = yaml::read(yaml).map_err(|e| {
+        let place = format!(" in the {kind} section, line {} column {}", e.line, e.column);
+        config_error(&place, &e.cause, "see Thanos' documentation of this type")
+    })?;
+    Ok(file.config.unwrap_or_default())
 }
 
 fn required(kind: &str, name: &str, value: String) -> Result<String, ObjstoreError> {
@@ -311,6 +300,15 @@ mod tests {
         .unwrap();
         let Provider::Azure(c) = &azure.provider else { panic!("{azure:?}") };
         assert_eq!((c.account.as_str(), c.key.as_str(), c.endpoint.as_str()), ("n", "a2V5", "http://h/n"));
+    }
+
+    #[test]
+    fn reads_what_helm_writes() {
+        let text = "---\ntype: s3\nconfig:\n  bucket: 0123\n  endpoint: e\n  access_key: NO\n  secret_key: 1.10\n  insecure: \"true\"\n  \
+                    part_size: 1.34217728e+08\n  trace: {enable: yes}\n---\n";
+        let Provider::S3(c) = parse(text).unwrap().provider else { panic!("not S3") };
+        assert_eq!([c.bucket, c.access_key, c.secret_key], ["0123", "NO", "1.10"]);
+        assert_eq!((c.part_bytes, c.http.insecure, c.logs_requests), (128 << 20, true, true));
     }
 
     #[test]

@@ -117,11 +117,11 @@ struct RawEncryption {
 }
 
 pub(super) fn read(
-    config: Option<serde_json::Value>,
+    yaml: &str,
     env: &dyn Fn(&str) -> Option<String>,
     ignored: &mut Vec<String>,
 ) -> Result<S3Config, ObjstoreError> {
-    let raw: Raw = section("S3", config)?;
+    let raw: Raw = section("S3", yaml)?;
     if !["", "v1", "v2"].contains(&&*raw.list_objects_version) {
         return Err(invalid("unknown list_objects_version", "use v1 or v2"));
     } else if raw.endpoint.contains("://") {
@@ -149,7 +149,9 @@ pub(super) fn read(
         signature_v2: raw.signature_version2,
         lists_v1: raw.list_objects_version == "v1",
         sdk_auth: raw.aws_sdk_auth,
-        logs_requests: raw.trace.is_some_and(|trace| trace["enable"] == true),
+        logs_requests: raw
+            .trace
+            .is_some_and(|trace| koios_config::yaml::flag(&trace["enable"]) == Some(true)),
         part_bytes: if raw.disable_multipart { u64::MAX } else { raw.part_size },
         sts_endpoint: raw.sts_endpoint,
         environment: StoreEnvironment::read(env),

@@ -7,11 +7,11 @@ pub enum EndpointError {
     #[error("{0:?} is no endpoint. To fix it: write host:port, dns+host:port, dnssrv+name or dnssrvnoa+name")]
     Syntax(String),
     /// The configuration of endpoints is invalid.
-    #[error("endpoints: {}. To fix it: write `endpoints:` with a list of `address:`", .0.without_snippet())]
-    Config(#[source] Box<serde_saphyr::Error>),
+    #[error("endpoints: {0}. To fix it: write `endpoints:` with a list of `address:`")]
+    Config(#[source] koios_config::yaml::InvalidYaml),
     /// A file of targets is invalid.
-    #[error("{}", .0.without_snippet())]
-    Targets(#[source] Box<serde_saphyr::Error>),
+    #[error("{0}")]
+    Targets(#[source] koios_config::yaml::InvalidYaml),
     /// An address or a file cannot be used.
     #[error("{name}: {source}")]
     Unusable {

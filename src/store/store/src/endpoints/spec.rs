@@ -114,9 +114,7 @@ struct RawClient {
 /// # Errors
 /// The location, the cause and the fix.
 pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, EndpointError> {
-    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
-    let raw: RawFile =
-        serde_saphyr::from_str_with_options(yaml, options).map_err(|e| EndpointError::Config(Box::new(e)))?;
+    let raw: RawFile = koios_config::yaml::read(yaml).map_err(EndpointError::Config)?;
     let default = raw.default_client_config.unwrap_or_default();
     let one = |e: RawEndpoint| {
         let parse = if e.group { EndpointSpec::parse_group } else { EndpointSpec::parse };
@@ -144,8 +142,7 @@ struct RawTargets {
 /// # Errors
 /// What is wrong.
 pub fn read_targets(text: &str) -> Result<Vec<EndpointSpec>, EndpointError> {
-    let groups: Vec<RawTargets> =
-        serde_saphyr::from_str(text).map_err(|e| EndpointError::Targets(Box::new(e)))?;
+    let groups: Vec<RawTargets> = koios_config::yaml::read(text).map_err(EndpointError::Targets)?;
     groups.iter().flat_map(|g| &g.targets).map(|t| EndpointSpec::parse(t)).collect()
 }
 

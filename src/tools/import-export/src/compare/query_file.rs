@@ -62,9 +62,6 @@ impl QueryFile {
                 return Err(lines.error("a rule file or a dashboard may have 16 MiB"));
             }
         }
-        let budget = serde_saphyr::budget! { max_nodes: 2_000_000, max_events: 10_000_000, enforce_alias_anchor_ratio: false, };
-        let yaml =
-            || serde_saphyr::from_str_multiple_with_options(&text, serde_saphyr::options! { budget: budget });
         let invalid = |why: String| {
             // Text that was copied from a web page has them, and no editor shows the difference.
             let line = text.lines().position(|line| line.contains('\u{a0}'));
@@ -75,7 +72,9 @@ impl QueryFile {
         file.documents = match serde_json::from_str(&text) {
             Ok(document) => vec![document],
             Err(e) if name.ends_with(".json") => return Err(invalid(format!("invalid JSON: {e}"))),
-            Err(_) => yaml().map_err(|e| invalid(format!("invalid YAML: {}", e.without_snippet())))?,
+            Err(_) => {
+                koios_config::yaml::read_all(&text).map_err(|e| invalid(format!("invalid YAML: {e}")))?
+            }
         };
         Ok(file)
     }

@@ -56,7 +56,7 @@ fn external_labels(yaml: &str) -> Option<Labels> {
     // The rest may be large, and has nothing of use.
     let section = yaml.lines().skip_while(|line| *line != "global:").skip(1);
     let section = Vec::from_iter(section.take_while(|line| line.is_empty() || line.starts_with(' ')));
-    serde_saphyr::from_str::<Global>(&section.join("\n"))
+    koios_config::yaml::read::<Global>(&section.join("\n"))
         .ok()
         .map(|global| Labels::from_pairs(global.external_labels))
 }

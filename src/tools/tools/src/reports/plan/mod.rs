@@ -127,7 +127,8 @@ impl PlanArgs {
         };
         let [running, masked] =
             texts.map(|text| koios_config::parse(text, "").map_err(|why| unreadable(&why)));
-        let [before, after] = texts.map(|text| serde_saphyr::from_str(text).map_err(|why| unreadable(&why)));
+        let [before, after] =
+            texts.map(|text| koios_config::yaml::read(text).map_err(|why| unreadable(&why)));
         let (running, masked, unchecked) = (running?, masked?, keys::unchecked(&before?, &after?).into());
         let has_secrets = texts[0].contains(koios_config::Secret::MASK);
         let sections =
