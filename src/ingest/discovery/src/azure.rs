@@ -77,7 +77,13 @@ pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targ
     let (mut targets, now_ns) = (Vec::new(), provider.clock.mono_ns());
     provider.azure_interfaces.lock().retain(|_, (_, until_ns)| now_ns < *until_ns);
     for (scale_set, path) in groups {
-        let machines = list(&api, &format!("{path}/virtualMachines")).await?;
+        let machines = match list(&api, &format!("{path}/virtualMachines")).await {
+            Ok(machines) => machines,
+            Err(error) => {
+                targets.extend(last.part("__meta_azure_machine_scale_set", &scale_set, Err(error)));
+                continue;
+            }
+        };
         let found = concurrently(machines.iter().map(|machine| async {
             let found = target(provider, &api, machine, &scale_set).await.map(Vec::from_iter);
             Ok(last.part("__meta_azure_machine_id", &machine.text("id"), found))

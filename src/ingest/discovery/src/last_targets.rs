@@ -1,12 +1,16 @@
-//! Lets a refresh go on when a request for one part of the list fails. That part keeps its last targets.
+//! Lets a refresh go on when a request for one part of the list fails. That part keeps its last targets. Every
+//! request for a single resource is such a part.
 //!
 //! A part is recognized by a label of its targets. So nothing but the last list is needed, which also outlasts a restart
 //! and a change of the node that asks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use koios_config::StaticGroup;
 use koios_http_client::ApiError;
+use koios_model::Labels;
 use parking_lot::Mutex;
 
 use crate::{Refresh, Result, Targets};
@@ -30,11 +34,36 @@ impl<'a> LastTargets<'a> {
 
     /// The targets of the part whose `label` has this value: those of `found`, or after an error the last ones.
     pub fn part(&self, label: &str, value: &str, found: Targets) -> Vec<StaticGroup> {
+        self.part_where(value, |labels| labels.value(label) == value, found)
+    }
+
+    /// The same for a part that no single label tells.
+    pub fn part_where(
+        &self,
+        name: &str,
+        is_in: impl Fn(&Labels) -> bool,
+        found: Targets,
+    ) -> Vec<StaticGroup> {
         self.has_current_part.fetch_or(found.is_ok(), Ordering::Relaxed);
         found.unwrap_or_else(|error| {
-            self.failures.lock().push(error.to_string());
-            self.with(label, value).cloned().collect()
+            let why = error.to_string();
+            self.failures.lock().push(if why.contains(name) { why } else { format!("{name}: {why}") });
+            self.targets.iter().filter(|target| is_in(&target.labels)).cloned().collect()
         })
+    }
+
+    /// The targets of parts, each with its value of `label`. Up to `limit` of them are requested at a time.
+    pub fn parts<'c>(
+        &'c self,
+        label: &'c str,
+        limit: usize,
+        parts: Vec<(String, impl Future<Output = Targets> + Send + 'c)>,
+    ) -> BoxFuture<'c, Vec<StaticGroup>> {
+        let mut requests = Vec::new();
+        for (value, found) in parts {
+            requests.push(async move { self.part(label, &value, found.await) });
+        }
+        futures::stream::iter(requests).buffered(limit).concat().boxed()
     }
 
     /// Reports a failed request that only adds labels. The list itself is current.

@@ -8,6 +8,7 @@ use koios_http_client::document::{Document, Index};
 use serde_json::{Value, json};
 
 use super::{Service, ec2};
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
@@ -47,7 +48,7 @@ struct Related {
     interfaces: Index,
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let ecs = Service::of(provider, "ecs").await?;
     let mut names: BTreeSet<_> = provider.config.texts("clusters").into_iter().map(str::to_owned).collect();
     if names.is_empty() {
@@ -55,19 +56,22 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     }
     let mut targets = Vec::new();
     for cluster in describe(&ecs, CLUSTERS, names, &json!({ "include": ["TAGS"] })).await? {
-        let arn = cluster.text("clusterArn");
-        let task_arns = list(&ecs, "ListTasks", "taskArns", json!({ "cluster": arn })).await?;
-        let tasks = describe(&ecs, TASKS, task_arns, &json!({ "cluster": arn, "include": ["TAGS"] })).await?;
-        let related = related(&ecs, &arn, &tasks).await?;
-        let labels = MetaLabels::new("ecs")
-            .set("region", ecs.region)
-            .fields(&cluster, &[("cluster", "clusterName"), ("cluster_arn", "clusterArn")])
-            .pairs("tag_cluster_", cluster.items("tags"), "key", "value");
-        for task in &tasks {
-            targets.extend(target(labels.clone(), task, &related, provider.port()));
-        }
+        let found = targets_of(&ecs, &cluster, provider.port()).await;
+        targets.extend(last.part("__meta_ecs_cluster_arn", &cluster.text("clusterArn"), found));
     }
     Ok(targets)
+}
+
+async fn targets_of(ecs: &Service<'_>, cluster: &Value, port: u64) -> Targets {
+    let arn = cluster.text("clusterArn");
+    let task_arns = list(ecs, "ListTasks", "taskArns", json!({ "cluster": arn })).await?;
+    let tasks = describe(ecs, TASKS, task_arns, &json!({ "cluster": arn, "include": ["TAGS"] })).await?;
+    let related = related(ecs, &arn, &tasks).await?;
+    let labels = MetaLabels::new("ecs")
+        .set("region", ecs.region)
+        .fields(cluster, &[("cluster", "clusterName"), ("cluster_arn", "clusterArn")])
+        .pairs("tag_cluster_", cluster.items("tags"), "key", "value");
+    Ok(tasks.iter().filter_map(|task| target(labels.clone(), task, &related, port)).collect())
 }
 
 async fn related(ecs: &Service<'_>, cluster: &str, tasks: &[Value]) -> Result<Related> {

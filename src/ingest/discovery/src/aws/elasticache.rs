@@ -1,11 +1,13 @@
 //! ElastiCache: one target per serverless cache and per node of a cluster, at its endpoint.
 
+use futures::TryFutureExt;
 use koios_config::StaticGroup;
 use koios_http_client::document::Document;
 use serde_json::Value;
 
 use super::Service;
 use super::query_api::list;
+use crate::last_targets::LastTargets;
 use crate::target::MetaLabels;
 use crate::{Provider, Result, Targets};
 
@@ -39,7 +41,7 @@ const NODE_FIELDS: &str = "id=CacheNodeId status=CacheNodeStatus create_time=Cac
     availability_zone=CustomerAvailabilityZone CustomerOutpostArn SourceCacheNodeId ParameterGroupStatus Endpoint.Address
     Endpoint.Port";
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let service = Service::of(provider, "elasticache").await?;
     let arns = provider.config.texts("clusters");
     let mut caches = list(&service, SERVERLESS, &[]).await?;
@@ -52,15 +54,22 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
             &[cluster.text("ReplicationGroupId"), cluster.text("CacheClusterId")],
         )
     });
-    let mut calls = Vec::new();
-    for object in caches.iter().chain(&clusters) {
-        calls.push(tags(&service, object));
+    let mut targets = Vec::new();
+    for (label, objects, of_object) in [
+        ("__meta_elasticache_serverless_cache_arn", caches, serverless_target as fn(&Value, &[Value]) -> _),
+        ("__meta_elasticache_cache_cluster_arn", clusters, node_targets),
+    ] {
+        let mut calls = Vec::new();
+        for object in &objects {
+            // AWS refuses the tags of a cluster while it takes a snapshot or changes.
+            calls.push((
+                object.text("ARN"),
+                tags(&service, object).map_ok(move |tags| of_object(object, &tags)),
+            ));
+        }
+        targets.extend(last.parts(label, service.concurrency(), calls).await);
     }
-    let tags = service.all(calls).await?;
-    let (of_caches, of_clusters) = tags.split_at(caches.len());
-    let serverless = caches.iter().zip(of_caches).filter_map(|(cache, tags)| serverless_target(cache, tags));
-    let nodes = clusters.iter().zip(of_clusters).flat_map(|(cluster, tags)| node_targets(cluster, tags));
-    Ok(serverless.chain(nodes).collect())
+    Ok(targets)
 }
 
 /// As in Prometheus, ARNs of one kind do not limit the objects of the other kind.
@@ -78,7 +87,7 @@ fn at_endpoint(labels: MetaLabels, object: &Value) -> Option<StaticGroup> {
     Some(labels.target(&object.first_text(&["Endpoint.Address"])?, object.text("Endpoint.Port")))
 }
 
-fn serverless_target(cache: &Value, tags: &[Value]) -> Option<StaticGroup> {
+fn serverless_target(cache: &Value, tags: &[Value]) -> Vec<StaticGroup> {
     let labels = MetaLabels::new("elasticache")
         .set("deployment_option", "serverless")
         .named_fields("serverless_cache_*", cache, SERVERLESS_FIELDS)
@@ -89,7 +98,7 @@ fn serverless_target(cache: &Value, tags: &[Value]) -> Option<StaticGroup> {
         )
         .numbered_fields("serverless_cache_", cache.items("SubnetIds.SubnetId"), "subnet_id=")
         .pairs("serverless_cache_tag_", tags, "Key", "Value");
-    at_endpoint(labels, cache)
+    Vec::from_iter(at_endpoint(labels, cache))
 }
 
 fn node_targets(cluster: &Value, tags: &[Value]) -> Vec<StaticGroup> {

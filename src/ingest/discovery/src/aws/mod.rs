@@ -60,7 +60,11 @@ impl<'a> Service<'a> {
         &self,
         calls: Vec<impl Future<Output = Result<T>> + Send + 'c>,
     ) -> BoxFuture<'c, Result<Vec<T>>> {
-        concurrently_up_to(self.provider.config.number("request_concurrency").max(1) as usize, calls)
+        concurrently_up_to(self.concurrency(), calls)
+    }
+
+    fn concurrency(&self) -> usize {
+        self.provider.config.number("request_concurrency").max(1) as usize
     }
 
     async fn json_call(&self, action: &str, body: &Value) -> Result<Reply> {

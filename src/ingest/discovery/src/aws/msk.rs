@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::Service;
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
@@ -35,29 +36,35 @@ const BROKER_LABELS: &Fields = &[
 const NODE_EXPORTER: &Fields =
     &[("broker_node_exporter_enabled", "provisioned.openMonitoring.prometheus.nodeExporter.enabledInBroker")];
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let kafka = Service::of(provider, "kafka").await?;
     let arns = provider.config.texts("clusters");
-    let mut clusters = Vec::new();
+    let mut clusters = Vec::from_iter(arns.iter().map(|arn| ((*arn).to_owned(), None)));
     if arns.is_empty() {
         let query = [("clusterTypeFilter", "PROVISIONED")];
-        clusters = list(&kafka, "/api/v2/clusters", &query, "clusterInfoList").await?;
+        let listed = list(&kafka, "/api/v2/clusters", &query, "clusterInfoList").await?;
+        clusters.extend(listed.into_iter().map(|cluster| (cluster.text("clusterArn"), Some(cluster))));
     }
-    for arn in arns {
-        let reply = get(&kafka, &format!("/api/v2/clusters/{}", encode(arn)), &[]).await?;
-        clusters.push(reply.object_with("clusterInfo")?["clusterInfo"].take());
-    }
-    // A serverless cluster has no nodes to list.
-    clusters.retain(|cluster| cluster["provisioned"].is_object());
     let mut calls = Vec::new();
-    for cluster in &clusters {
-        calls.push(targets_of(&kafka, cluster, provider.port()));
+    for (arn, listed) in clusters {
+        calls.push((arn.clone(), targets_of(&kafka, arn, listed, provider.port())));
     }
-    Ok(kafka.all(calls).await?.concat())
+    Ok(last.parts("__meta_msk_cluster_arn", kafka.concurrency(), calls).await)
 }
 
-async fn targets_of(kafka: &Service<'_>, cluster: &Value, port: u64) -> Targets {
-    let path = format!("/v1/clusters/{}/nodes", encode(&cluster.text("clusterArn")));
+async fn targets_of(kafka: &Service<'_>, arn: String, listed: Option<Value>, port: u64) -> Targets {
+    let cluster = &match listed {
+        Some(cluster) => cluster,
+        None => {
+            let reply = get(kafka, &format!("/api/v2/clusters/{}", encode(&arn)), &[]).await?;
+            reply.object_with("clusterInfo")?["clusterInfo"].take()
+        }
+    };
+    // A serverless cluster has no nodes to list.
+    if !cluster["provisioned"].is_object() {
+        return Ok(Vec::new());
+    }
+    let path = format!("/v1/clusters/{}/nodes", encode(&arn));
     let nodes = list(kafka, &path, &[], "nodeInfoList").await?;
     Ok(nodes.iter().flat_map(|node| node_targets(cluster, node, port)).collect())
 }

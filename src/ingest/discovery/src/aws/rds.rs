@@ -5,9 +5,11 @@ use serde_json::Value;
 
 use super::query_api::list;
 use super::{Service, filter_parameters};
+use crate::last_targets::LastTargets;
 use crate::target::MetaLabels;
 use crate::{Provider, Targets};
 
+const ARN: &str = "__meta_rds_cluster_arn";
 const CLUSTERS: (&str, &str) = ("DescribeDBClusters", "DBClusters.DBCluster");
 const INSTANCES: (&str, &str) = ("DescribeDBInstances", "DBInstances.DBInstance");
 
@@ -36,21 +38,27 @@ const INSTANCE_FIELDS: &str = "arn=DBInstanceArn identifier=DBInstanceIdentifier
     ReadReplicaSourceDBClusterIdentifier ReadReplicaSourceDBInstanceIdentifier ReplicaMode ResumeFullAutomationModeTime
     SecondaryAvailabilityZone StorageVolumeStatus TdeCredentialArn Timezone";
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let rds = Service::of(provider, "rds").await?;
     let chosen = provider.config.texts("clusters");
     let mut clusters = Vec::new();
     if chosen.is_empty() {
         clusters = list(&rds, CLUSTERS, &[]).await?;
     }
+    let mut targets = Vec::new();
     for name in chosen {
-        clusters.extend(list(&rds, CLUSTERS, &[("DBClusterIdentifier".into(), name.into())]).await?);
+        match list(&rds, CLUSTERS, &[("DBClusterIdentifier".into(), name.into())]).await {
+            Ok(found) => clusters.extend(found),
+            Err(error) if name.starts_with("arn:") => targets.extend(last.part(ARN, name, Err(error))),
+            Err(error) => targets.extend(last.part("__meta_rds_cluster_identifier", name, Err(error))),
+        }
     }
     let mut calls = Vec::new();
     for cluster in &clusters {
-        calls.push(targets_of(provider, &rds, cluster));
+        calls.push((cluster.text("DBClusterArn"), targets_of(provider, &rds, cluster)));
     }
-    Ok(rds.all(calls).await?.concat())
+    targets.extend(last.parts(ARN, rds.concurrency(), calls).await);
+    Ok(targets)
 }
 
 async fn targets_of(provider: &Provider, rds: &Service<'_>, cluster: &Value) -> Targets {

@@ -5,11 +5,12 @@ mod signer;
 use std::sync::Arc;
 
 use koios_config::StaticGroup;
-use koios_http_client::api::{Api, Cursor, Query, Reply, concurrently, encode};
+use koios_http_client::api::{Api, CONCURRENT_REQUESTS, Cursor, Query, Reply, encode};
 use koios_http_client::document::Document;
 use reqwest::Method;
 use serde_json::Value;
 
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 pub(crate) use signer::Signer;
@@ -66,20 +67,25 @@ impl<'a> Service<'a> {
     }
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let compute = Service::of(provider, |region, domain| format!("iaas.{region}.{domain}")).await?;
     let mut targets = Vec::new();
     for compartment in compartments(provider).await? {
-        let instances = compute.list("/instances", &compartment, &[]).await?;
-        let mut attachments = compute.list("/vnicAttachments", &compartment, &[]).await?;
-        attachments.retain(|attachment| attachment["lifecycleState"] == "ATTACHED");
-        let mut calls = Vec::new();
-        for instance in &instances {
-            calls.push(target(&compute, instance, &attachments, provider.port()));
-        }
-        targets.extend(concurrently(calls.into_iter()).await?.into_iter().flatten());
+        let found = of_compartment(&compute, last, &compartment, provider.port()).await;
+        targets.extend(last.part("__meta_oci_compartment_id", &compartment, found));
     }
     Ok(targets)
+}
+
+async fn of_compartment(compute: &Service<'_>, last: &LastTargets<'_>, id: &str, port: u64) -> Targets {
+    let instances = compute.list("/instances", id, &[]).await?;
+    let mut attachments = compute.list("/vnicAttachments", id, &[]).await?;
+    attachments.retain(|attachment| attachment["lifecycleState"] == "ATTACHED");
+    let mut calls = Vec::new();
+    for instance in &instances {
+        calls.push((instance.text("id"), target(compute, instance, &attachments, port)));
+    }
+    Ok(last.parts("__meta_oci_instance_id", CONCURRENT_REQUESTS, calls).await)
 }
 
 /// The configured ones, else the tenancy and all below it in which the account has a permission.
@@ -95,12 +101,7 @@ async fn compartments(provider: &Provider) -> Result<Vec<String>> {
     Ok(active.map(|compartment| compartment.text("id")).chain([identity.signer.tenancy.clone()]).collect())
 }
 
-async fn target(
-    compute: &Service<'_>,
-    instance: &Value,
-    attachments: &[Value],
-    port: u64,
-) -> Result<Option<StaticGroup>> {
+async fn target(compute: &Service<'_>, instance: &Value, attachments: &[Value], port: u64) -> Targets {
     for attachment in attachments {
         if attachment["instanceId"] != instance["id"] {
             continue;
@@ -109,10 +110,10 @@ async fn target(
         let interface = compute.get(&path, &[]).await?.object_with("id")?;
         if interface.flag("isPrimary") {
             let labels = MetaLabels::new("oci").set("tenancy_id", &compute.signer.tenancy);
-            return Ok(at_interface(labels, instance, &interface, port));
+            return Ok(Vec::from_iter(at_interface(labels, instance, &interface, port)));
         }
     }
-    Ok(None)
+    Ok(Vec::new())
 }
 
 fn at_interface(

@@ -4,8 +4,10 @@ use koios_config::ProviderConfig;
 use koios_http_client::api::{Api, concurrently, encode, with_scheme};
 use koios_http_client::credentials::env;
 use koios_http_client::document::Document;
+use koios_model::Labels;
 use serde_json::Value;
 
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
@@ -30,23 +32,32 @@ async fn list(api: &Api<'_>, config: &ProviderConfig, path: String, namespace: S
         .list_with(field)
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let config = &provider.config;
     let token = env("NOMAD_TOKEN").filter(|_| config.http.authorization.is_none()).unwrap_or_default();
     let api = provider.api(with_scheme("http", config.text("server"))).header("x-nomad-token", token);
-    let mut requests = Vec::new();
+    let mut names = Vec::new();
     for namespace in list(&api, config, SERVICES.into(), config.text("namespace").into()).await? {
-        for name in namespace.texts("Services", "ServiceName") {
-            let path = format!("/v1/service/{}", encode(&name));
-            requests.push(list(&api, config, path, namespace.text("Namespace")));
-        }
+        let services = namespace.texts("Services", "ServiceName");
+        names.extend(services.into_iter().map(|name| (namespace.text("Namespace"), name)));
     }
-    let services = concurrently(requests.into_iter()).await?;
     let target = |service: &Value| {
         MetaLabels::new("nomad")
             .fields(service, LABELS)
             .list("tags", &service.texts("Tags", ""), config.text("tag_separator"))
             .target(&service.text("Address"), service.number("Port"))
     };
-    Ok(services.iter().flatten().map(target).collect())
+    let mut requests = Vec::new();
+    for (namespace, name) in &names {
+        let found = list(&api, config, format!("/v1/service/{}", encode(name)), namespace.clone());
+        requests.push(async move {
+            let found = found.await.map(|services| services.iter().map(target).collect());
+            let is_in = |labels: &Labels| {
+                labels.value("__meta_nomad_service") == name
+                    && labels.value("__meta_nomad_namespace") == namespace
+            };
+            Ok(last.part_where(name, is_in, found))
+        });
+    }
+    Ok(concurrently(requests.into_iter()).await?.concat())
 }

@@ -83,7 +83,8 @@ impl Session {
             (0, result) => Ok(Some(result)),
             (NO_NODE, _) => Ok(None),
             (NO_PERMISSION, _) => {
-                Err(Error::other(format!("{path} cannot be read without a login; allow world:anyone:r")))
+                let why = format!("{path} cannot be read without a login; allow world:anyone:r");
+                Err(Error::new(std::io::ErrorKind::PermissionDenied, why))
             }
             (code, _) => Err(Error::other(format!("{path}: error code {code}"))),
         }

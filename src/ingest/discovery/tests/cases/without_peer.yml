@@ -76,7 +76,7 @@ cases:
      __meta_elasticache_cache_cluster_tag_a: b}
 - config: {oci_sd_configs: [{region: r, tenancy: t, user: u, fingerprint: f, key_file: api.key}]}
   labels: &oci
-  - {__address__: '127.1.0.1:80', __meta_oci_tenancy_id: t, __meta_oci_instance_id: i, __meta_oci_tag_a: b, __meta_oci_vnic_id: first,
+  - {__address__: '127.1.0.1:80', __meta_oci_tenancy_id: t, __meta_oci_instance_id: i, __meta_oci_compartment_id: c, __meta_oci_tag_a: b, __meta_oci_vnic_id: first,
      __meta_oci_defined_tag_ops_cost_center: '42', __meta_oci_private_ip: 127.1.0.1, __meta_oci_ipv6_addresses: ',::1,::2,'}
 - config: {oci_sd_configs: [{region: r, auth: instance_principal, compartments: [c]}]}
   env: {OCI_METADATA_BASE_URL: 'http://metadata.test'}
@@ -193,10 +193,11 @@ routes:
       <CacheCluster><ARN>arn:other</ARN><CacheNodes><CacheNode><Endpoint><Address>other.test</Address></Endpoint></CacheNode></CacheNodes>
     </CacheCluster></CacheClusters></DescribeCacheClustersResult></DescribeCacheClustersResponse>
 - url: elasticache.s.amazonaws.com
-  needs: [Action=ListTagsForResource]
-  text: |
+  needs: [Action=ListTagsForResource, 'ResourceName=arn:n']
+  text: &tags |
     <ListTagsForResourceResponse><ListTagsForResourceResult><TagList><Tag><Key>a</Key><Value>b</Value></Tag></TagList>
     </ListTagsForResourceResult></ListTagsForResourceResponse>
+- {url: elasticache.s.amazonaws.com, needs: [Action=ListTagsForResource], text: *tags}
 - url: identity.r.oci.oraclecloud.com/20160918/compartments
   needs: ['keyId="t/u/f"', compartmentId=t]
   json: [{id: c, lifecycleState: ACTIVE}, {id: gone, lifecycleState: DELETED}]
@@ -204,7 +205,7 @@ routes:
 - {url: iaas.r.oraclecloud.com/20160918/vnicAttachments, needs: [compartmentId=t], json: []}
 - url: iaas.r.oraclecloud.com/20160918/instances
   needs: [page=more]
-  json: [{id: i, freeformTags: {a: b}, definedTags: {ops: {cost-center: 42}}}]
+  json: [{id: i, compartmentId: c, freeformTags: {a: b}, definedTags: {ops: {cost-center: 42}}}]
 - {url: iaas.r.oraclecloud.com/20160918/instances, needs: [compartmentId=c], headers: {opc-next-page: more}, json: [{id: terminated}]}
 - url: iaas.r.oraclecloud.com/20160918/vnicAttachments
   json:

@@ -140,7 +140,9 @@ fn no_fault_costs_a_target_and_each_is_reported() {
         );
         println!("faults at {} requests, and silence for {} entries", tried.len(), jobs.len());
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-        assert_eq!(Vec::from_iter(went_on), ["aws", "azure", "consul", "ec2", "ovhcloud", "scaleway"]);
+        // The others make no request for a single resource.
+        let with_parts = "aws azure consul ec2 ecs elasticache msk nomad oci ovhcloud rds scaleway";
+        assert_eq!(Vec::from_iter(went_on).join(" "), with_parts);
     });
 }
 
