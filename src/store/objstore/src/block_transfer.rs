@@ -13,8 +13,8 @@ use std::time::UNIX_EPOCH;
 use futures::StreamExt;
 use koios_model::{BlockId, failpoint};
 use koios_runtime::disk::blocking;
-use object_store::ObjectStoreExt;
 use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::io::AsyncWriteExt;
 
 use crate::bucket::Bucket;
@@ -80,7 +80,22 @@ pub async fn delete_block(bucket: &Bucket, id: BlockId) -> Result<(), ObjstoreEr
         bucket.delete(&path).await?;
     }
     blocking(|| remove_remains(bucket, id, i64::MAX));
+    if bucket.local_root().is_none() {
+        remove_folders(bucket.store()?, id).await;
+    }
     Ok(())
+}
+
+/// Some stores keep the empty folders of a block: as markers, or like Azure with a hierarchical namespace under their names.
+/// One that stays costs only its place in listings, so errors do not count.
+async fn remove_folders(store: &dyn ObjectStore, id: BlockId) {
+    let block = Path::from(id.to_string());
+    let inner = store.list_with_delimiter(Some(&block)).await.map(|found| found.common_prefixes);
+    let Some(inner) = inner.ok().filter(|inner| !inner.is_empty()) else { return };
+    for folder in inner.into_iter().chain([block]) {
+        let _ = store.delete(&folder).await;
+        let _ = store.delete(&folder.join(crate::store_client::FOLDER_MARKER)).await;
+    }
 }
 
 /// Removes what a block has in a local bucket beside its objects: the files of writes that have made no progress since

@@ -165,7 +165,7 @@ impl Bucket {
         Ok(list.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
-    /// Finds the given top-level files of all blocks. Returns them by block, each with its size in bytes and the time
+    /// Finds the given top-level files of all blocks that have any object. Returns them by block, each with its size in bytes and the time
     /// of its last change in milliseconds. Lists the whole bucket once, not each block.
     pub async fn blocks_with_files(
         &self,
@@ -173,12 +173,12 @@ impl Bucket {
     ) -> Result<BTreeMap<BlockId, Vec<(&'static str, u64, i64)>>, ObjstoreError> {
         let add = |found: &mut BTreeMap<_, Vec<_>>, object: ObjectMeta| {
             let mut parts = object.location.parts();
-            if let (Some(id), Some(name), None) = (parts.next(), parts.next(), parts.next())
+            let Some(id) = parts.next().and_then(|id| id.as_ref().parse::<BlockId>().ok()) else { return };
+            let of_block = found.entry(id).or_default();
+            if let (Some(name), None) = (parts.next(), parts.next())
                 && let Some(file) = files.iter().find(|f| **f == name.as_ref())
-                && let Ok(id) = id.as_ref().parse::<BlockId>()
             {
-                let changed_ms = object.last_modified.timestamp_millis();
-                found.entry(id).or_default().push((*file, object.size, changed_ms));
+                of_block.push((*file, object.size, object.last_modified.timestamp_millis()));
             }
         };
         self.fold_objects(&Path::default(), add).await

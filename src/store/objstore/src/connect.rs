@@ -14,8 +14,6 @@ use futures::future::BoxFuture;
 use koios_model::{BlockId, Labels};
 use koios_runtime::disk::blocking;
 use object_store::ObjectStore;
-use object_store::path::Path;
-use object_store::prefix::PrefixStore;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -129,10 +127,7 @@ async fn prefixed_store(
     config: &BucketConfig,
     may_create: bool,
 ) -> Result<Arc<dyn ObjectStore>, ObjstoreError> {
-    let mut store = hedged_store::open(config, may_create).await?;
-    if !config.prefix.is_empty() {
-        store = Arc::new(PrefixStore::new(store, Path::from(config.prefix.as_str())));
-    }
+    let store = crate::prefixes::below_prefix(hedged_store::open(config, may_create).await?, config).await?;
     Ok(Arc::new(crate::measured_store::MeasuredStore::new(store)))
 }
 

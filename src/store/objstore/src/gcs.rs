@@ -41,7 +41,7 @@ pub(crate) fn open(c: &GcsConfig) -> Result<StorePair, ObjstoreError> {
     if let Some(url) = base_url {
         builder = builder.with_base_url(url);
     }
-    let is_plain = base_url.is_some_and(|url| url.starts_with("http://"));
+    let is_plain = base_url.is_some_and(|url| url.to_ascii_lowercase().starts_with("http://"));
     store_pair(&c.http, |options| {
         Ok(Arc::new(builder.clone().with_client_options(options.with_allow_http(is_plain)).build()?))
     })

@@ -22,6 +22,7 @@ mod measured_store;
 mod multipart;
 mod open_store;
 pub mod operations;
+mod prefixes;
 mod read_race;
 mod s3;
 mod small_request;

@@ -19,6 +19,9 @@ use crate::bucket::WHOLE_BYTES_MAX;
 use crate::config::HttpConfig;
 use crate::{listing_filter, tls_client};
 
+/// Stands for the marker of a folder at the end of a path, because no path of `object_store` ends with a slash.
+pub(crate) const FOLDER_MARKER: &str = "koiosfoldermarker";
+
 /// Creates the clients of one store, which share the limit.
 #[derive(Debug)]
 pub(crate) struct StoreConnector {
@@ -62,7 +65,12 @@ pub(crate) async fn whole_body(body: HttpResponseBody) -> Result<Bytes, HttpErro
 
 #[async_trait]
 impl HttpService for StoreClient {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.method() == Method::DELETE
+            && let Some(Ok(folder)) = request.uri().to_string().strip_suffix(FOLDER_MARKER).map(str::parse)
+        {
+            *request.uri_mut() = folder;
+        }
         let (method, is_listing, is_range) =
             (request.method().clone(), is_listing(&request), request.headers().contains_key(RANGE));
         let permit = self.connections.clone().acquire_owned().await;

@@ -305,6 +305,11 @@ impl Catalogue {
         self
     }
 
+    /// Has the next listing look into the folders that were empty, because a block may have been put into one.
+    pub fn expect_uploads(&mut self) {
+        self.known.empty_folders.clear();
+    }
+
     /// The latest view.
     pub fn view(&self) -> Arc<CatalogueView> {
         self.view.clone()
@@ -333,8 +338,10 @@ impl Catalogue {
     }
 
     async fn list(&mut self, marks_interval_ns: u64) -> Result<Arc<CatalogueView>, StoreError> {
-        let listed = self.known.list_blocks(&self.bucket, self.clock.mono_ns()).await?;
+        let mut listed = self.known.list_blocks(&self.bucket, self.clock.mono_ns()).await?;
         self.fetch_marks(&listed.0, marks_interval_ns).await?;
+        // A deleted block whose folder is still listed has lost the mark that hid it.
+        listed.0.retain(|id, _| self.known.has(*id));
         Ok(self.set_listing(listed))
     }
 
@@ -390,6 +397,8 @@ impl Catalogue {
         self.known
             .restore_or_forget(&self.bucket, known.keys().copied().filter(lacks_meta).collect())
             .await?;
+        let is_empty = |id: &&BlockId| is_store && !found.contains_key(*id);
+        self.known.empty_folders = self.known.other_folders.iter().filter(is_empty).copied().collect();
         let marked = found
             .into_iter()
             .filter(|(id, files)| known.contains_key(id) && files.iter().any(|f| f.0 != META));

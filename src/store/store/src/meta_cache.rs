@@ -66,6 +66,10 @@ pub(crate) struct MetaCache {
     pub(crate) restores: bool,
     /// The blocks that have lost it, with the reason why it stays lost.
     without_meta: BTreeMap<BlockId, String>,
+    /// Folders that the last listing had, and that are no blocks.
+    pub(crate) other_folders: BTreeSet<BlockId>,
+    /// Those of them that had no object at the last search for marks. Nothing is read in them.
+    pub(crate) empty_folders: BTreeSet<BlockId>,
 }
 
 enum MetaReadResult {
@@ -99,6 +103,11 @@ impl MetaCache {
         self.entries.iter().map(|(id, e)| (*id, e.meta.clone())).collect()
     }
 
+    /// Whether the block is cached.
+    pub(crate) fn has(&self, id: BlockId) -> bool {
+        self.entries.contains_key(&id)
+    }
+
     /// Lists the blocks that the bucket contains now, at `now_ns` of the monotonic clock.
     ///
     /// # Errors
@@ -125,8 +134,8 @@ impl MetaCache {
         );
         let newest_unread = ids.drain(..ids.len().saturating_sub(BLOCKS_MAX)).next_back();
         let unlisted = self.entries.keys().copied().filter(|id| !listed.contains(id));
-        let unread =
-            ids.iter().copied().filter(|id| !self.entries.contains_key(id)).chain(unlisted).collect();
+        let is_unread = |id: &BlockId| !self.entries.contains_key(id) && !self.empty_folders.contains(id);
+        let unread = ids.iter().copied().filter(is_unread).chain(unlisted).collect();
         let (mut damaged, gone) = self.read(bucket, unread, now_ns).await?;
         damaged.extend(self.without_meta.clone());
         // Results then warn for all times up to that block.
@@ -138,6 +147,7 @@ impl MetaCache {
                 self.unsaved += usize::from(self.entries.remove(id).is_some());
             }
         }
+        self.other_folders = ids.iter().copied().filter(|id| !self.entries.contains_key(id)).collect();
         if let Some(first) = ids.first().filter(|_| listed.len() > BLOCKS_MAX) {
             self.entries = self.entries.split_off(first);
         }

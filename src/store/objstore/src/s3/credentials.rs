@@ -75,10 +75,7 @@ fn role_variable<'a>(c: &'a S3Config, name: &str) -> Option<&'a str> {
     match name {
         "AWS_ENDPOINT_URL_STS" if !c.sts_endpoint.is_empty() => Some(&c.sts_endpoint),
         "AWS_ROLE_SESSION_NAME" => env.get(name).or(Some("WebIdentitySession")),
-        "AWS_CONTAINER_CREDENTIALS_FULL_URI" => {
-            env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").and(env.get(name))
-        }
-        "AWS_EC2_METADATA_SERVICE_ENDPOINT" => env.get("AWS_METADATA_ENDPOINT"),
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT" => env.get("AWS_METADATA_ENDPOINT").or(env.get(name)),
         _ => env.get(name),
     }
 }

@@ -109,6 +109,10 @@ async fn a_role_comes_from_the_container_or_from_an_allowed_version_of_the_metad
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file.path().to_str().unwrap());
     server.s3("region: r", &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()), token]).await.unwrap();
     assert_eq!((&*identity(&server), server.all("/pod").len()), ("pod:t", 1));
+    let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "proof");
+    server.s3("region: r", &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()), token]).await.unwrap();
+    assert_eq!((&*identity(&server), server.all("/pod").len()), ("pod:t", 2));
+    assert!(server.s3("region: r", &[("AWS_EC2_METADATA_DISABLED", "true")]).await.is_err());
     assert!(server.s3("region: r", &[("AWS_EC2_METADATA_V1_DISABLED", "true")]).await.is_err());
     assert!(server.all("/meta-data/").is_empty());
     server.s3("region: r", &[]).await.unwrap();
