@@ -121,6 +121,7 @@ impl Deletions {
     /// The external labels of other producers, which no rewrite can change.
     pub fn labels_of_producers(&self) -> BTreeSet<Labels> {
         let view = self.storage.view();
-        view.active_blocks().map(|meta| self.storage.own_blocks().visible_labels(meta)).collect()
+        let shown = view.active_blocks().map(|meta| self.storage.own_blocks().visible_labels(meta));
+        shown.map(|labels| labels.without(&[koios_tenant::STORED_LABEL])).collect()
     }
 }

@@ -21,7 +21,7 @@ use crate::protocol::{CopyTarget, Holdings, HoldingsRequest};
 
 /// Whether a block is compared by its samples. Others are compared by their ids.
 pub fn is_compared(meta: &BlockMeta) -> bool {
-    meta.is_from_koios() && meta.resolution() == 0
+    meta.is_from_koios() && meta.resolution() == 0 && meta.copied_tenant().is_none()
 }
 
 /// Selects the series of a tenant in a head, or only their `up`.

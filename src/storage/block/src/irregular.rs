@@ -45,7 +45,8 @@ impl Block {
 
     /// Whether `is_regular` has to be asked. Koios checks what it writes, and compactors stop at all faults but invalid text.
     pub fn may_be_irregular(&self) -> bool {
-        self.index().has_escaped_texts() || (self.meta().is_foreign() && self.meta().compaction.level <= 1)
+        let is_of_others = self.meta().is_foreign() || self.meta().copied_tenant().is_some();
+        self.index().has_escaped_texts() || (is_of_others && self.meta().compaction.level <= 1)
     }
 
     /// The same block for a merge. If it needs a new index, that is written below `scratch`, and removed when it is mapped.

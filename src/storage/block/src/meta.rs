@@ -19,6 +19,8 @@ use crate::error::{BlockError, MetaError};
 pub const META_FILE: &str = "meta.json";
 /// The external label with the replica slot of a Koios block, unless the block names another.
 pub const REPLICA_LABEL: &str = "replica";
+/// The external labels of history from Mimir or Cortex. Both name its tenant.
+pub const COPIED_LABELS: [&str; 2] = ["tenant_id", "__org_id__"];
 /// Value of `source` in blocks of Koios.
 pub const KOIOS_SOURCE: &str = "koios";
 /// Value of the replica label where removing it would leave no external label. Thanos uses the same value.
@@ -369,12 +371,19 @@ impl BlockMeta {
 
     /// Whether a Prometheus or a component of Thanos wrote the block. That is so if it has external labels, and its
     /// `source` is not Koios or its slot label has no slot. Blocks that Prometheus wrote without external labels count
-    /// as those of Koios.
+    /// as those of Koios, and so does copied history.
     pub fn is_foreign(&self) -> bool {
         self.thanos.as_ref().is_some_and(|t| {
             let ours = OURS.contains(&t.source.as_str()) && t.slot().is_some();
-            !ours && !t.labels.is_empty()
+            !ours && !t.labels.is_empty() && self.copied_tenant().is_none()
         })
+    }
+
+    /// The tenant of history that was copied from Mimir or Cortex. Its series are stored without a label for it.
+    pub fn copied_tenant(&self) -> Option<&str> {
+        let (labels, [tenant, again]) = (&self.thanos.as_ref()?.labels, COPIED_LABELS);
+        let tenant = labels.get(again).filter(|name| labels.get(tenant) == Some(name))?;
+        (labels.len() == 2 + usize::from(labels.contains_key(self.slot_label()))).then_some(tenant)
     }
 
     /// The external labels. Empty for a block that was never in a bucket.
@@ -394,9 +403,10 @@ impl BlockMeta {
         self.thanos.get_or_insert_default().extend(PART, serde_json::json!([number, count]));
     }
 
-    /// Whether Koios made the block from samples that its own nodes received.
+    /// Whether Koios made the block from samples that its own nodes received, or has taken it over as such.
     pub fn is_from_koios(&self) -> bool {
-        !self.is_foreign() && self.thanos.as_ref().is_some_and(|t| t.source == KOIOS_SOURCE)
+        (!self.is_foreign() && self.thanos.as_ref().is_some_and(|t| t.source == KOIOS_SOURCE))
+            || self.copied_tenant().is_some()
     }
 
     /// Identity of the cluster that wrote the block to a shared bucket. `None` if it is not known.

@@ -341,6 +341,10 @@ impl CompactionPolicy {
     /// External labels after deduplication.
     pub(crate) fn group_labels(&self, meta: &BlockMeta) -> BTreeMap<String, String> {
         let mut labels = meta.external_labels();
+        if meta.copied_tenant().is_some() {
+            labels.remove(meta.slot_label());
+            return labels;
+        }
         let had = labels.len();
         let Some(first) = self.replica_labels.first() else { return labels };
         let slot_label = (!meta.is_foreign()).then(|| meta.slot_label());

@@ -359,7 +359,7 @@ pub fn downsample_block(
         version: 1,
         downsample: Downsample { resolution: to },
         extensions: extensions(meta).cloned(),
-        ..ThanosMeta::new(if meta.is_foreign() { COMPACTOR } else { KOIOS_SOURCE }, meta.external_labels())
+        ..ThanosMeta::new(source_of(&[meta]), meta.external_labels())
     };
     let mut extras = BlockMetaExtras {
         level: meta.compaction.level,
@@ -376,6 +376,11 @@ pub fn downsample_block(
         .inherit(AppliedChanges::of(meta).only_rewrites())
         .record(&mut extras);
     Ok(Some(writer.close()?.publish(meta.min_time, meta.max_time, extras)?))
+}
+
+/// In a block whose source is Koios, readers may expect the tenant on the series, which copied history lacks.
+fn source_of(metas: &[&BlockMeta]) -> &'static str {
+    if metas.iter().any(|m| m.is_foreign() || m.copied_tenant().is_some()) { COMPACTOR } else { KOIOS_SOURCE }
 }
 
 fn extensions(meta: &BlockMeta) -> Option<&serde_json::Value> {
@@ -412,7 +417,7 @@ fn lineage(
         version: 1,
         labels: labels.unwrap_or(&t.labels).clone(),
         downsample: t.downsample,
-        source: if metas.iter().any(|m| m.is_foreign()) { COMPACTOR } else { KOIOS_SOURCE }.to_owned(),
+        source: source_of(metas).to_owned(),
         extensions: t
             .extensions
             .clone()

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use koios_block::BlockMeta;
 use koios_block::meta::ThanosMeta;
 use koios_model::{BlockId, Labels, Matcher, Reloadable, ReplicaSlot};
-use koios_tenant::BLOCK_LABEL;
+use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
 use crate::installations::{BlockOwner, BlockOwners};
 use crate::slot_naming::SlotNaming;
@@ -142,7 +142,8 @@ impl OwnBlocks {
 
     /// Whether a block has own data.
     pub fn contains(&self, meta: &BlockMeta) -> bool {
-        self.cluster.is_some() && meta.is_from_koios() && self.owner(meta) == BlockOwner::Own
+        meta.copied_tenant().is_some()
+            || (self.cluster.is_some() && meta.is_from_koios() && self.owner(meta) == BlockOwner::Own)
     }
 
     /// False if a matcher refuses one of `visible_labels`. Patterns that may take long are left to the reader of the block.
@@ -168,11 +169,16 @@ impl OwnBlocks {
     /// External labels of the series of a block in answers of this cluster.
     pub fn visible_labels(&self, meta: &BlockMeta) -> Labels {
         if self.contains(meta) {
-            Labels::empty()
+            with_copied_tenant(Labels::empty(), meta)
         } else {
             different_labels(&self.external_labels(meta), &self.labels())
         }
     }
+}
+
+/// Adds the label that pushed series of a tenant are stored with, if the series of this block lack it.
+pub(crate) fn with_copied_tenant(external: Labels, meta: &BlockMeta) -> Labels {
+    meta.copied_tenant().map(|tenant| external.with(STORED_LABEL, tenant)).unwrap_or(external)
 }
 
 /// The tenant that all series of a block belong to. A block of the default tenant names none.

@@ -13,7 +13,7 @@ use koios_model::{BlockId, Labels, Matcher};
 use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
 use crate::index_cache::{BlockIndexCache, IndexCache};
-use crate::own_blocks::{OwnBlocks, different_labels, labels_without_slot};
+use crate::own_blocks::{OwnBlocks, different_labels, labels_without_slot, with_copied_tenant};
 use crate::sparse_block::SparseBlock;
 
 pub use koios_block::meta::REPLICA_LABEL;
@@ -77,9 +77,11 @@ impl ServedBlock {
         // Not decided when the block is opened: the node may join its cluster later, or reload its labels.
         let full = || self.own.labels_at_site(self.block.meta()).unwrap_or_else(|| self.full.clone());
         match (label_mode, self.own.contains(self.block.meta())) {
-            (ExternalLabelMode::WithoutClusterLabels, true) => Labels::empty(),
+            (ExternalLabelMode::WithoutClusterLabels, true) => {
+                with_copied_tenant(Labels::empty(), self.block.meta())
+            }
             (ExternalLabelMode::WithoutClusterLabels, false) => different_labels(&full(), &self.own.labels()),
-            (ExternalLabelMode::All, true) => self.own.labels(),
+            (ExternalLabelMode::All, true) => with_copied_tenant(self.own.labels(), self.block.meta()),
             (ExternalLabelMode::All, false) => full(),
         }
     }
@@ -136,7 +138,9 @@ impl ServedBlock {
 /// The matchers that remain after those on external labels were evaluated; `None` when one of them does not match.
 pub fn match_external_labels<'m>(external: &Labels, matchers: &'m [Matcher]) -> Option<Cow<'m, [Matcher]>> {
     // The tenant of what Thanos Receive has written is in the external labels only.
-    let value = |m: &Matcher| external.get(if m.name == STORED_LABEL { BLOCK_LABEL } else { &m.name });
+    let value = |m: &Matcher| {
+        external.get(&m.name).or_else(|| (m.name == STORED_LABEL).then(|| external.get(BLOCK_LABEL))?)
+    };
     if matchers.iter().all(|m| value(m).is_none()) {
         return Some(matchers.into());
     }

@@ -45,7 +45,9 @@ impl SlotNaming {
         let Some(slot) = thanos.slot() else { return };
         let others = || bucket.clone().filter_map(|meta| Some((meta, meta.thanos.as_ref()?)));
         let is_beside_thanos = match self.compactor {
-            ThanosCompactor::IfSeen => others().any(|(_, other)| other.source == "compactor"),
+            ThanosCompactor::IfSeen => {
+                others().any(|(meta, other)| other.source == "compactor" && meta.copied_tenant().is_none())
+            }
             other => other == ThanosCompactor::Always,
         };
         if !is_beside_thanos && thanos.slot_label() == self.label {

@@ -280,7 +280,7 @@ async fn read(bucket: &Bucket) -> ToolResult<(Vec<ListedBlock>, BTreeMap<BlockId
     // Marked blocks are shown too.
     let all = VisibilityDelays { ignore_deletion_marks_ms: i64::MAX, consistency_delay_ms: 0 };
     let mut catalogue = Catalogue::new(bucket.clone(), SystemClock::shared(), all);
-    let view = catalogue.refresh().await?;
+    // The marks come first: a compactor uploads a block before it marks the sources, so the list has their replacement.
     let mut marks: BTreeMap<BlockId, BTreeSet<&'static str>> = BTreeMap::new();
     for (path, _) in bucket.list("").await? {
         let Some((id, file)) = path.split_once('/') else { continue };
@@ -289,6 +289,7 @@ async fn read(bucket: &Bucket) -> ToolResult<(Vec<ListedBlock>, BTreeMap<BlockId
             marks.entry(id).or_default().insert(marker.file());
         }
     }
+    let view = catalogue.refresh().await?;
     let found = |(id, meta): (&BlockId, &Arc<BlockMeta>)| ListedBlock {
         meta: meta.clone(),
         marks: marks.remove(id).unwrap_or_default(),

@@ -31,7 +31,9 @@ impl ThanosStreams {
     ) -> Self {
         let wanted: HashSet<_> = own.flat_map(|meta| &meta.compaction.sources).collect();
         let mut found = Self::default();
-        for meta in blocks.filter(|m| m.thanos.as_ref().is_some_and(|t| t.source == COMPACTOR)) {
+        for meta in blocks.filter(|m| {
+            m.thanos.as_ref().is_some_and(|t| t.source == COMPACTOR) && m.copied_tenant().is_none()
+        }) {
             found.by_labels.insert(stream(meta), meta.ulid);
             // Its deduplication may have removed other labels too.
             let sources = meta.compaction.sources.iter().filter(|source| wanted.contains(source));

@@ -117,7 +117,7 @@ impl AppliedChanges {
 
 /// The external labels that the cluster had when it wrote a block. Empty for a block of another producer.
 fn labels_of_cluster(meta: &BlockMeta) -> Labels {
-    if !meta.is_from_koios() {
+    if !meta.is_from_koios() || meta.copied_tenant().is_some() {
         return Labels::empty();
     }
     let labels = meta.thanos.iter().flat_map(|thanos| &thanos.labels);

@@ -136,7 +136,8 @@ impl RetentionPlan {
         if !meta.is_from_koios() {
             return vec![Labels::empty()];
         }
-        let mut all = vec![labels_of_cluster(meta), self.external_labels.clone()];
+        let written_with = meta.copied_tenant().is_none().then(|| labels_of_cluster(meta));
+        let mut all = Vec::from_iter(written_with.into_iter().chain([self.external_labels.clone()]));
         all.dedup();
         all
     }

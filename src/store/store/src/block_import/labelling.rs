@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_block::meta::{FileEntry, KOIOS_SOURCE, REPLICA_LABEL, ThanosMeta};
+use koios_block::meta::{COPIED_LABELS, FileEntry, KOIOS_SOURCE, REPLICA_LABEL, ThanosMeta};
 use koios_model::BlockId;
 use koios_objstore::block_transfer::META;
 use koios_tenant::BLOCK_LABEL;
@@ -19,7 +19,7 @@ pub enum Labelling<'a> {
     Keep,
     /// It has the external labels of this section, and all of the section if it had none.
     Producer(&'a ThanosMeta),
-    /// A block of Mimir or Cortex gets only the labels of this tenant. It also becomes its own source: their shards of a
+    /// A block of Mimir or Cortex becomes own data of this tenant (`BlockMeta::copied_tenant`). It also becomes its own source: their shards of a
     /// range have the same sources, and without the label of the shard all but one would count as replaced.
     Tenant(&'a str),
     /// A block without external labels gets those of this cluster. In a shared bucket a block of Koios also gets the
@@ -47,9 +47,7 @@ impl Labelling<'_> {
             }
             Self::Tenant(tenant) => {
                 let thanos = meta.thanos.get_or_insert_with(|| with_files(ThanosMeta::default(), files));
-                thanos.labels = [BLOCK_LABEL, koios_tenant::names::COPIED_BLOCK_LABEL]
-                    .map(|name| (name.to_owned(), tenant.to_owned()))
-                    .into();
+                thanos.labels = COPIED_LABELS.map(|name| (name.to_owned(), tenant.to_owned())).into();
                 meta.compaction.sources = vec![meta.ulid];
                 meta.compaction.parents.clear();
             }

@@ -3,7 +3,7 @@
 //! The cluster that a block names decides, if a record knows it. A cluster without a record
 //! belongs where the labels of its newest block do. A block that names no cluster goes by its labels; if
 //! nobody has these, it belongs to the first installation. A block of Thanos or Prometheus belongs to the installation
-//! whose labels it has among its own. Invariant: what two installations could claim belongs to neither.
+//! whose labels it has among its own. Copied history belongs to the only installation. Invariant: what two installations could claim belongs to neither.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub fn newest_of_clusters<'a>(
     blocks: impl Iterator<Item = &'a BlockMeta>,
 ) -> BTreeMap<Option<&'a str>, &'a BlockMeta> {
     let mut newest: BTreeMap<_, &BlockMeta> = BTreeMap::new();
-    for meta in blocks.filter(|meta| meta.is_from_koios()) {
+    for meta in blocks.filter(|meta| meta.is_from_koios() && meta.copied_tenant().is_none()) {
         let known = newest.entry(meta.cluster()).or_insert(meta);
         if (meta.max_time, meta.ulid) > (known.max_time, known.ulid) {
             *known = meta;
@@ -100,6 +100,9 @@ impl BlockOwners {
     pub fn of(&self, meta: &BlockMeta) -> BlockOwner {
         if let Some(owner) = meta.cluster().and_then(|cluster| self.clusters.get(cluster)) {
             return *owner;
+        }
+        if meta.copied_tenant().is_some() {
+            return if self.has_others() { BlockOwner::Producer } else { BlockOwner::Own };
         }
         let labels = stream_labels(meta);
         if meta.is_foreign() {

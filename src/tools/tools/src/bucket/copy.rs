@@ -2,6 +2,7 @@
 //!
 //! A block that the bucket has is skipped, so both go on after an interruption (`koios_store::block_import`).
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -132,7 +133,7 @@ pub(super) async fn replicate(args: &ReplicateArgs, clock: &dyn Clock, out: &mut
         let result = if args.tenant_folders {
             replicate_tenants(args, &from, &to, clock, out).await
         } else {
-            replicate_once(args, (&from, Labelling::Keep), &to, clock, out).await
+            replicate_once(args, (&from, Labelling::Keep), (&to, &BTreeSet::new()), clock, out).await
         };
         match result {
             result if args.single_run || !args.id.is_empty() => return result,
@@ -159,6 +160,8 @@ async fn replicate_tenants(
     clock: &dyn Clock,
     out: &mut dyn Write,
 ) -> ToolResult {
+    // Nodes compact what an earlier run has copied.
+    let merged = read(to).await?.0.iter().flat_map(|block| block.meta.compaction.sources.clone()).collect();
     let mut tenants = 0_usize;
     let mut failed = 0_usize;
     for tenant in from.list_folders().await? {
@@ -170,7 +173,9 @@ async fn replicate_tenants(
         tenants += 1;
         write_line(out, &format!("tenant {tenant}"))?;
         let result = match koios_tenant::names::check(&tenant) {
-            Ok(()) => replicate_once(args, (&folder, Labelling::Tenant(&tenant)), to, clock, out).await,
+            Ok(()) => {
+                replicate_once(args, (&folder, Labelling::Tenant(&tenant)), (to, &merged), clock, out).await
+            }
             Err(why) => Err(why.to_string().into()),
         };
         if let Err(why) = result {
@@ -190,7 +195,7 @@ async fn replicate_tenants(
 async fn replicate_once(
     args: &ReplicateArgs,
     (from, labelling): (&Bucket, Labelling<'_>),
-    to: &Bucket,
+    (to, merged): (&Bucket, &BTreeSet<BlockId>),
     clock: &dyn Clock,
     out: &mut dyn Write,
 ) -> ToolResult {
@@ -199,7 +204,7 @@ async fn replicate_once(
     let (chosen, mut copied) = (args.chosen(found, clock.now_ms())?, 0);
     let scratch = tempfile::tempdir()?;
     let mut skipped = damaged.keys().filter(|_| args.id.is_empty()).count();
-    for id in chosen.iter().map(|block| block.meta.ulid) {
+    for id in chosen.iter().map(|block| block.meta.ulid).filter(|id| !merged.contains(id)) {
         let source = BlockSource::Bucket { bucket: from, id, scratch: scratch.path(), rate: None };
         match upload_new(id, source, labelling, to, out).await {
             Err(why) if is_bucket_there(from).await && is_bucket_there(to).await => {
