@@ -126,7 +126,7 @@ async fn responses_say_what_is_stored_and_tenants_stay_apart() {
         ["0", "0"]
     );
     for (tenant, want) in
-        [("a", r#"["a_b_total"]"#), ("b", r#"["g"]"#), ("default-tenant", r#"["g"]"#), ("c", "[]")]
+        [("a", r#"["a_b","a_b_total"]"#), ("b", r#"["g"]"#), ("default-tenant", r#"["g"]"#), ("c", "[]")]
     {
         let names = node
             .api()

@@ -161,16 +161,18 @@ async fn rules_use_the_data_of_their_tenant_also_on_a_node_without_tenants() {
     let plain = plain_spec("plain", dir.path(), &config).arg(secret).join(&nodes[0].spec).start();
     until_equal((), async || nodes[0].api().all_ready(2).await).await;
     fill(&nodes).await;
-    for (tenant, value) in [("ochre", "1"), ("violet", "2")] {
+    for (tenant, own, value) in [("ochre", "third", "1"), ("violet", "ochre", "2")] {
         let sent = async || {
             let requests = alertmanager.requests.lock().clone();
             let mut alerts = requests.iter().flat_map(|(_, r)| {
                 serde_json::from_slice::<Vec<serde_json::Value>>(&r.body).expect("alerts")
             });
             let alert = alerts.find(|a| a["labels"]["alertname"] == format!("of_{tenant}")).ok_or("none")?;
-            Ok([alert["labels"]["tenant_id"].clone(), alert["annotations"]["all"].clone()])
+            let labels = &alert["labels"];
+            Ok([&labels["tenant_id"], &labels["original_tenant_id"], &alert["annotations"]["all"]]
+                .map(Clone::clone))
         };
-        until_equal([tenant, value], sent).await;
+        until_equal([tenant, own, value], sent).await;
     }
     for tenant in [DEFAULT, "third"] {
         assert_eq!(vector(&nodes[0], tenant, "{__name__=~'.+'}").await, Ok(Vec::new()));

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use koios_config::yaml;
 use koios_model::duration::parse_duration;
 use koios_model::size::parse_size;
 use serde_json::Value;
@@ -11,7 +12,7 @@ use crate::limits::{HaOverrides, LimitTable, LimitValues, Resource};
 use crate::{names, tenant_rules};
 
 /// Thanos' keys, then Mimir's, then those of Koios.
-const KEYS: [(&str, Resource); 23] = [
+const KEYS: [(&str, Resource); 24] = [
     ("head_series_limit", Resource::HeadSeries),
     ("size_bytes_limit", Resource::RequestBytes),
     ("series_limit", Resource::RequestSeries),
@@ -22,6 +23,7 @@ const KEYS: [(&str, Resource); 23] = [
     ("ingestion_burst_size", Resource::SampleBurst),
     ("ingestion_tenant_shard_size", Resource::ShardSize),
     ("max_label_names_per_series", Resource::Labels),
+    ("max_label_names_per_info_series", Resource::InfoLabels),
     ("max_label_name_length", Resource::LabelNameBytes),
     ("max_label_value_length", Resource::LabelValueBytes),
     ("max_fetched_series_per_query", Resource::QuerySeries),
@@ -52,6 +54,9 @@ fn entries<'a>(value: &'a Value, path: &str) -> Result<Vec<(&'a String, &'a Valu
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Object(map) => Ok(map.iter().filter(|(_, value)| !value.is_null()).collect()),
+        Value::String(text) if text.contains(":\u{a0}") => {
+            Err(format!("{path} has a no-break space (U+00A0) after a colon. Replace it with a space"))
+        }
         _ => Err(format!("{path} must be a mapping. Write `key: value` lines, indented below the name")),
     }
 }
@@ -98,13 +103,12 @@ fn read_ha(section: &Value, path: &str, ha: &mut HaOverrides) -> Result<(), Stri
     let [enabled, cluster, replica] = HA_KEYS;
     let wrong = |key: &str, wanted| format!("{path}.{key} is {}. Write {wanted}", section[key]);
     if let Some(value) = section.get(enabled).filter(|value| !value.is_null()) {
-        let flag = value.as_bool().or_else(|| value.as_str()?.to_lowercase().parse().ok());
-        ha.is_enabled = Some(flag.ok_or_else(|| wrong(enabled, "true or false"))?);
+        ha.is_enabled = Some(yaml::flag(value).ok_or_else(|| wrong(enabled, "true or false"))?);
     }
     for (key, label) in [(cluster, &mut ha.cluster_label), (replica, &mut ha.replica_label)] {
         if let Some(value) = section.get(key).filter(|value| !value.is_null()) {
-            let name = value.as_str().filter(|name| !name.is_empty() && *name != koios_model::METRIC_NAME);
-            *label = Some(name.ok_or_else(|| wrong(key, "the name of a label"))?.to_owned());
+            let name = yaml::text(value).filter(|name| !name.is_empty() && name != koios_model::METRIC_NAME);
+            *label = Some(name.ok_or_else(|| wrong(key, "the name of a label"))?);
         }
     }
     Ok(())
@@ -147,11 +151,7 @@ impl LimitTable {
     }
 
     fn read_file(&mut self, text: &str) -> Result<BTreeSet<String>, String> {
-        // The parser's own limits are reached by a few hundred tenants that share an anchor.
-        let budget = serde_saphyr::budget! { max_nodes: 5_000_000, max_events: 10_000_000, max_merge_keys: 50_000, enforce_alias_anchor_ratio: false };
-        let root: Value =
-            serde_saphyr::from_str_with_options(text, serde_saphyr::options! { budget: budget })
-                .map_err(|e| e.without_snippet().to_string())?;
+        let root: Value = yaml::read(text).map_err(|e| e.to_string())?;
         let top = entries(&root, "the file")?.into_iter().map(|(key, value)| (key.clone(), value));
         let write =
             entries(&root["write"], "write")?.into_iter().map(|(key, value)| (format!("write.{key}"), value));
@@ -208,6 +208,21 @@ mod tests {
             table.of("c")[&Resource::HeadSeries].to_string(),
             "tenant \"c\" exceeds its limit of 7 series in the head (head_series_limit). Ask Ann"
         );
+    }
+
+    #[test]
+    fn texts_stay_as_written_and_switches_may_have_quotes() {
+        let mut table = LimitTable::default();
+        let text = "limits:\n  drop_labels: [y]\n  metric_relabel_configs: [{source_labels: [v], regex: 1.10, action: drop}]\n  \
+                    blocked_queries: [{pattern: 'a.*', regex: 'true'}]\n  max_label_names_per_series: 30\n---\n";
+        assert_eq!(table.add_yaml(text), Ok(BTreeSet::new()));
+        let kept = |name, value| {
+            let labels = koios_model::Labels::from_pairs([(name, value)]);
+            koios_config::relabel::process(&labels, &table.relabel_rules("t").concat()) == Some(labels)
+        };
+        assert_eq!([kept("v", "1.1"), kept("v", "1.10"), kept("y", "1")], [true, false, false]);
+        assert!(table.blocked_queries("t")[0].regexp.is_some());
+        assert_eq!(table.of("t")[&Resource::labels_of("target_info")].value, 80);
     }
 
     #[test]

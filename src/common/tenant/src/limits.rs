@@ -28,6 +28,8 @@ pub enum Resource {
     RequestSamples,
     /// Labels of a series.
     Labels,
+    /// The same for a metric whose name ends with `_info`.
+    InfoLabels,
     /// Length of a label name.
     LabelNameBytes,
     /// Length of a label value.
@@ -57,6 +59,11 @@ pub enum Resource {
 }
 
 impl Resource {
+    /// The limit on the number of labels that applies to a metric.
+    pub fn labels_of(metric: &str) -> Self {
+        if metric.ends_with("_info") { Self::InfoLabels } else { Self::Labels }
+    }
+
     pub(crate) fn is_duration(self) -> bool {
         matches!(self, Self::QueryLength | Self::Retention)
     }
@@ -72,6 +79,7 @@ impl Resource {
             Self::RequestSeries => "series in a request",
             Self::RequestSamples => "samples in a request",
             Self::Labels => "labels on a series",
+            Self::InfoLabels => "labels on an info series",
             Self::LabelNameBytes => "bytes in a label name",
             Self::LabelValueBytes => "bytes in a label value",
             Self::QuerySeries => "series for a selector",
@@ -124,6 +132,8 @@ impl fmt::Display for Limit {
 /// Values with the names that a file has for them. 0 is no limit.
 pub(crate) type LimitValues = BTreeMap<Resource, (u64, &'static str)>;
 
+/// Mimir's default for `max_label_names_per_info_series`.
+const INFO_LABELS_MIN: u64 = 80;
 /// Mimir's default for `ingestion_burst_size`.
 const BURST_MIN: u64 = 200_000;
 /// A higher rate gets a burst of this many seconds.
@@ -163,6 +173,10 @@ impl LimitTable {
     pub fn of(&self, tenant: &str) -> BTreeMap<Resource, Limit> {
         let mut values = self.defaults.clone();
         values.extend(self.tenants.get(tenant).into_iter().flatten());
+        if let Some(&(labels @ 1.., _)) = values.get(&Resource::Labels) {
+            let info = (INFO_LABELS_MIN.max(labels), "max_label_names_per_info_series");
+            values.entry(Resource::InfoLabels).or_insert(info);
+        }
         values.retain(|_, (value, _)| *value > 0);
         if let Some(&(rate, _)) = values.get(&Resource::SampleRate) {
             let burst = BURST_MIN.max(rate.saturating_mul(BURST_SECONDS));
@@ -203,7 +217,12 @@ impl LimitTable {
         ]
     }
 
-    /// Whether some tenant has such rules.
+    /// How the names of a tenant's OTLP metrics are translated, if the file says so.
+    pub fn otlp_strategy(&self, tenant: &str) -> Option<&'static str> {
+        [Some(tenant.to_owned()), None].into_iter().find_map(|key| self.rules.get(&key)?.otlp_strategy)
+    }
+
+    /// Whether some tenant has relabel rules.
     pub fn has_relabel_rules(&self) -> bool {
         self.rules
             .values()

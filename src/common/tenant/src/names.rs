@@ -8,8 +8,8 @@ use crate::TenantError;
 pub const STORED_LABEL: &str = "__koios_tenant__";
 /// The external label of a tenant's blocks, as in Thanos.
 pub const BLOCK_LABEL: &str = "tenant_id";
-/// Repeats `BLOCK_LABEL` on blocks from Mimir and Cortex, where it has this name. Their series show neither label.
-pub const COPIED_BLOCK_LABEL: &str = "__org_id__";
+/// Repeats `BLOCK_LABEL` on the series of copied history that another program has read. They show neither label.
+pub(crate) const COPIED_BLOCK_LABEL: &str = "__org_id__";
 /// Shows the tenant in a query over several, as in Mimir.
 pub const FEDERATION_LABEL: &str = "__tenant_id__";
 /// The usual name of the default tenant, as in Thanos.
@@ -51,6 +51,13 @@ pub fn stored_labels(mut labels: Labels, tenant: Option<&str>) -> Labels {
         Some(tenant) => labels.with(STORED_LABEL, tenant),
         None => labels,
     }
+}
+
+/// Names the tenant in the label `name`. As in Mimir, another value of that label moves to `original_NAME`, so that series
+/// and alerts that differ only there stay apart.
+pub fn with_tenant(labels: &Labels, name: &str, tenant: &str) -> Labels {
+    let own = labels.get(name).filter(|own| *own != tenant);
+    own.map_or_else(|| labels.clone(), |own| labels.with(&format!("original_{name}"), own)).with(name, tenant)
 }
 
 /// The name with which a metric family or a namespace of rules is stored. `None` is the default tenant.

@@ -6,7 +6,9 @@ use std::fmt;
 use koios_model::{Labels, MatchType, Matcher};
 
 use crate::limits::{Limit, Resource};
-use crate::names::{BLOCK_LABEL, COPIED_BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name};
+use crate::names::{
+    BLOCK_LABEL, COPIED_BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name, with_tenant,
+};
 use crate::selectors::Selectors;
 use crate::tenant_rules::BlockedQuery;
 
@@ -163,12 +165,7 @@ impl TenantScope {
             labels = labels.without(&[BLOCK_LABEL, COPIED_BLOCK_LABEL]);
         }
         let Some(shown) = self.shown else { return Some(labels) };
-        let tenant = tenant.unwrap_or(&self.default);
-        // As in Mimir. Otherwise series that differ only in this label would become one.
-        if let Some(own) = stored.get(shown).filter(|own| *own != tenant) {
-            labels = labels.with(&format!("original_{shown}"), own);
-        }
-        Some(labels.with(shown, tenant))
+        Some(with_tenant(&labels, shown, tenant.unwrap_or(&self.default)))
     }
 
     /// The names of the labels that `visible_labels` looks at or changes.

@@ -1,13 +1,19 @@
-//! Mimir's settings that are lists: the queries that a tenant may not run, and how its pushed series are relabelled.
+//! Mimir's settings that are no numbers: the queries that a tenant may not run, and which labels its pushed series get.
 
 use std::collections::BTreeSet;
 
-use koios_config::{RelabelRule, parse_relabel_list};
+use koios_config::{OtlpConfig, RelabelRule, parse_relabel_list, yaml};
 use koios_model::Regexp;
 use serde_json::{Value, json};
 
-pub(crate) const KEYS: [&str; 4] =
-    ["blocked_queries", "metric_relabel_configs", "drop_labels", "metric_relabeling_enabled"];
+pub(crate) const KEYS: [&str; 6] = [
+    "blocked_queries",
+    "metric_relabel_configs",
+    "drop_labels",
+    "metric_relabeling_enabled",
+    "otel_translation_strategy",
+    "otel_metric_suffixes_enabled",
+];
 
 /// One entry of `blocked_queries`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub(crate) struct TenantRules {
     pub blocked_queries: Option<Vec<BlockedQuery>>,
     pub relabel: Option<Vec<RelabelRule>>,
     pub drop_labels: Option<Vec<RelabelRule>>,
+    /// One of `OtlpConfig::STRATEGIES`.
+    pub otlp_strategy: Option<&'static str>,
 }
 
 impl TenantRules {
@@ -35,7 +43,16 @@ impl TenantRules {
         path: &str,
         ignored: &mut BTreeSet<String>,
     ) -> Result<(), String> {
-        let [blocked, relabel, drop, enabled] = KEYS;
+        let [blocked, relabel, drop, enabled, strategy, suffixes] = KEYS;
+        let flag = |key| flag(section, key).map_err(|why| format!("{path}: {why}"));
+        let [with_suffixes, without, ..] = OtlpConfig::STRATEGIES;
+        if let Some(name) = yaml::text(&section[strategy]).filter(|name| !name.is_empty()) {
+            let wrong =
+                format!("{path}.{strategy} is {name:?}. Write one of {}", OtlpConfig::STRATEGIES.join(", "));
+            self.otlp_strategy = Some(OtlpConfig::STRATEGIES.into_iter().find(|s| *s == name).ok_or(wrong)?);
+        } else if let Some(has_suffixes) = flag(suffixes)? {
+            self.otlp_strategy = Some(if has_suffixes { with_suffixes } else { without });
+        }
         let list = |key: &str| match &section[key] {
             Value::Null => Ok(None),
             Value::Array(items) => Ok(Some(items)),
@@ -49,7 +66,7 @@ impl TenantRules {
             let read: Result<Vec<_>, String> = read.collect();
             self.blocked_queries = Some(read.map_err(|why| format!("{path}.{blocked}: {why}"))?);
         }
-        if section[enabled] == false {
+        if flag(enabled)? == Some(false) {
             self.relabel = Some(Vec::new());
         } else if let Some(entries) = list(relabel)? {
             self.relabel = Some(rules(relabel, entries)?);
@@ -63,21 +80,29 @@ impl TenantRules {
     }
 }
 
+fn flag(section: &Value, key: &str) -> Result<Option<bool>, String> {
+    let given = Some(&section[key]).filter(|value| !value.is_null());
+    given.map(|value| yaml::flag(value).ok_or(format!("`{key}` is {value}. Write true or false"))).transpose()
+}
+
 /// `None` for an entry with a condition that Koios lacks, because without it the entry would block too much.
 fn blocked_query(entry: &Value, ignored: &mut BTreeSet<String>) -> Result<Option<BlockedQuery>, String> {
     let fields = entry.as_object().into_iter().flatten();
     let is_condition = |(key, value): &(&String, &Value)| {
-        !["pattern", "regex", "reason"].contains(&key.as_str()) && !value.is_null() && **value != false
+        !["pattern", "regex", "reason"].contains(&key.as_str())
+            && !value.is_null()
+            && yaml::flag(value) != Some(false)
     };
     if let Some((key, _)) = fields.into_iter().find(is_condition) {
         ignored.insert(format!("blocked_queries with {key}"));
         return Ok(None);
     }
-    let pattern = entry["pattern"].as_str().ok_or("each entry needs a `pattern`")?.trim();
-    let regexp = (entry["regex"] == true).then(|| Regexp::new(pattern)).transpose();
+    let pattern = yaml::text(&entry["pattern"]).ok_or("each entry needs a `pattern`")?;
+    let pattern = pattern.trim();
+    let regexp = flag(entry, "regex")?.unwrap_or(false).then(|| Regexp::new(pattern)).transpose();
     Ok(Some(BlockedQuery {
         pattern: pattern.to_owned(),
         regexp: regexp.map_err(|e| e.to_string())?,
-        reason: entry["reason"].as_str().unwrap_or_default().to_owned(),
+        reason: yaml::text(&entry["reason"]).unwrap_or_default(),
     }))
 }

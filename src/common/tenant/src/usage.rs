@@ -17,9 +17,9 @@ const DEBT_SECONDS_MAX: f64 = 60.0;
 /// What one tenant has used on this node.
 #[derive(Clone, Debug, Default)]
 pub struct TenantUsage {
-    /// Samples of the write requests that were admitted.
+    /// Samples that were admitted: those that relabelling and the limits on labels have left, and those of an HA pair once.
     pub samples: u64,
-    /// Size of these requests after decompression.
+    /// Size of the write requests after decompression.
     pub bytes: u64,
     /// Requests that read data.
     pub reads: u64,
@@ -43,27 +43,19 @@ impl TenantUsage {
         self.updated_ns = self.updated_ns.max(now_ns);
     }
 
-    /// Counts a write request if the rate allows it.
-    ///
-    /// # Errors
-    /// How long it has to wait.
-    pub fn admit(
-        &mut self,
-        scope: &TenantScope,
-        (samples, bytes): (u64, u64),
-        now_ns: u64,
-    ) -> Result<(), Duration> {
+    /// How long so many samples have to wait for the rate; `None` if they may come now.
+    pub fn wait_for(&mut self, scope: &TenantScope, samples: u64, now_ns: u64) -> Option<Duration> {
         self.add_from_peers(scope, 0, now_ns);
-        if let Some((rate, burst)) = rate_and_burst(scope) {
-            let missing = self.taken + samples as f64 - burst;
-            if missing > 0.0 {
-                return Err(Duration::from_secs((missing / rate).ceil() as u64));
-            }
-            self.taken += samples as f64;
-        }
+        let (rate, burst) = rate_and_burst(scope)?;
+        let missing = self.taken + samples as f64 - burst;
+        (missing > 0.0).then(|| Duration::from_secs((missing / rate).ceil() as u64))
+    }
+
+    /// Counts samples that this node has admitted, and takes their tokens.
+    pub fn count(&mut self, scope: &TenantScope, samples: u64, now_ns: u64) {
+        self.add_from_peers(scope, 0, now_ns);
+        self.add_from_peers(scope, samples, now_ns);
         self.samples += samples;
-        self.bytes += bytes;
-        Ok(())
     }
 }
 
@@ -107,7 +99,11 @@ mod tests {
         for count in [1, 3, 8] {
             let mut nodes = vec![TenantUsage::default(); count];
             for now_ns in (0..1000).map(|second| second * 1_000_000_000) {
-                let send = |node: &mut TenantUsage| node.admit(&scope, (250, 0), now_ns).map_or(0, |()| 250);
+                let send = |node: &mut TenantUsage| {
+                    let samples = if node.wait_for(&scope, 250, now_ns).is_none() { 250 } else { 0 };
+                    node.count(&scope, samples, now_ns);
+                    samples
+                };
                 let admitted: Vec<u64> = nodes.iter_mut().map(send).collect();
                 for (node, own) in nodes.iter_mut().zip(&admitted) {
                     node.add_from_peers(&scope, admitted.iter().sum::<u64>() - own, now_ns);

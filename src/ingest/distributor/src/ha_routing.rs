@@ -6,21 +6,20 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, stream};
 use koios_cluster::ownership::ranked;
 use koios_cluster::{ClusterView, Member, NodeRole};
 use koios_config::ReceiveSection;
 use koios_remote_api::ha_pairs::{BatchPart, HaLabels, Sender};
 use koios_remote_api::replication::CopySource;
-use koios_remote_api::{PushBatch, PushError, PushOutcome, SeriesCache, WriteBackend};
+use koios_remote_api::{
+    PreparedBatch, PreparedPart, PushBatch, PushError, PushOutcome, SeriesCache, WriteBackend,
+};
 use koios_tenant::{STORED_LABEL, Tenancy};
 use tokio::sync::watch;
 
 use crate::ha_tracker::HaElections;
 use crate::replica_client::{ReplicaClient, to_peer};
-
-/// Senders of one request that are handled at the same time.
-const PARTS_IN_FLIGHT: usize = 16;
+use crate::write_relabel::Relabelling;
 
 /// Returns the labels of the pairs of a tenant, by its mark; `None` if it has not asked for an election.
 pub type HaSettings = Box<dyn Fn(Option<&str>) -> Option<HaLabels> + Send + Sync>;
@@ -49,6 +48,8 @@ pub struct HaRouter {
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// Which series belong to pairs.
     pub settings: HaSettings,
+    /// The rules that series pass once their sender is known.
+    pub relabelling: Relabelling,
     /// The series that this node has seen.
     pub cache: Arc<SeriesCache>,
 }
@@ -71,8 +72,29 @@ impl ReplicaClient for SenderClient<'_> {
     }
 }
 
-impl HaRouter {
-    async fn push_to_owner(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+#[async_trait]
+impl WriteBackend for HaRouter {
+    async fn prepare(&self, batch: Arc<PushBatch>) -> Result<PreparedBatch, PushError> {
+        let settings =
+            batch.series.first().and_then(|first| (self.settings)(first.labels().get(STORED_LABEL)));
+        let by_sender = settings.and_then(|ha| ha.split(&batch, &self.cache));
+        let mut prepared = PreparedBatch::whole(batch);
+        if let Some(parts) = by_sender {
+            let part = |(sender, BatchPart { batch, numbers })| PreparedPart {
+                sender,
+                batch: Arc::new(batch),
+                numbers: Some(numbers),
+            };
+            prepared.parts = parts.into_iter().map(part).collect();
+        }
+        self.relabelling.apply(prepared).await
+    }
+
+    async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        self.backend.push(batch).await
+    }
+
+    async fn push_from(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let view = self.views.borrow().clone();
         let client = SenderClient(&*self.peers, sender.header());
         let can_own = |node: &Arc<Member>| !client.is_ejected(node);
@@ -88,29 +110,26 @@ impl HaRouter {
             result => result,
         }
     }
+}
 
-    async fn push_part(&self, sender: Option<Sender>, part: BatchPart) -> Result<PushOutcome, PushError> {
-        let outcome = match sender {
-            Some(sender) => {
-                let outcome = self.push_to_owner(&sender, Arc::new(part.batch)).await?;
-                PushOutcome { of_pairs: (part.numbers.len() - outcome.rejected.len()) as u32, ..outcome }
-            }
-            None => self.backend.push(Arc::new(part.batch)).await?,
-        };
-        Ok(outcome.renumbered(&part.numbers))
-    }
+/// Stores what the elections have chosen, and counts it for the rate of its tenant.
+pub struct ElectedWrites {
+    /// Stores the samples.
+    pub backend: Arc<dyn WriteBackend>,
+    /// `None` without tenants.
+    pub tenancy: Option<Arc<Tenancy>>,
 }
 
 #[async_trait]
-impl WriteBackend for HaRouter {
+impl WriteBackend for ElectedWrites {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let settings =
-            batch.series.first().and_then(|first| (self.settings)(first.labels().get(STORED_LABEL)));
-        let Some(parts) = settings.and_then(|ha| ha.split(&batch, &self.cache)) else {
-            return self.backend.push(batch).await;
-        };
-        let parts = Vec::from_iter(parts.into_iter().map(|(sender, part)| self.push_part(sender, part)));
-        let outcomes: Vec<PushOutcome> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).try_collect().await?;
-        Ok(outcomes.into_iter().fold(PushOutcome::default(), PushOutcome::merged))
+        let outcome = self.backend.push(batch.clone()).await?;
+        if let Some((tenancy, first)) = self.tenancy.as_ref().zip(batch.series.first()) {
+            let (scope, now_ns) = (tenancy.scope(first.labels().get(STORED_LABEL)), tenancy.clock.mono_ns());
+            if let Some(usage) = tenancy.usage.lock().entry(scope.single().unwrap_or_default(), now_ns) {
+                usage.count(&scope, batch.samples.len() as u64, now_ns);
+            }
+        }
+        Ok(outcome)
     }
 }

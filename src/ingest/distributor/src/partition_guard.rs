@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use koios_cluster::Gossip;
-use koios_remote_api::{PushBatch, PushError, PushOutcome, WriteBackend};
+use koios_remote_api::ha_pairs::Sender;
+use koios_remote_api::{PreparedBatch, PushBatch, PushError, PushOutcome, WriteBackend};
 use koios_store::CatalogueView;
 
 use crate::replica_client::unavailable;
@@ -23,9 +24,17 @@ pub struct PartitionGuard {
 #[async_trait::async_trait]
 impl WriteBackend for PartitionGuard {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        self.writer.push(batch).await
+    }
+
+    async fn push_from(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        self.writer.push_from(sender, batch).await
+    }
+
+    async fn prepare(&self, batch: Arc<PushBatch>) -> Result<PreparedBatch, PushError> {
         let archives = self.catalogue.load().archives().clone();
         let Some(log) = archives.older_stranger(&self.gossip.view()) else {
-            return self.writer.push(batch).await;
+            return self.writer.prepare(batch).await;
         };
         let why = format!(
             "the bucket has the WAL of node {}, which has the same seeds and may still run, but is not known here. \

@@ -204,12 +204,12 @@ pub fn export(e: &mut MetricWriter, tenancy: &Tenancy, heads: &HeadViews) {
             );
         }
         for (name, help, count) in [
-            ("koios_tenant_received_samples_total", "Samples in admitted write requests.", usage.samples),
             (
-                "koios_tenant_received_bytes_total",
-                "Uncompressed size of admitted write requests.",
-                usage.bytes,
+                "koios_tenant_received_samples_total",
+                "Admitted samples, after relabelling and with an HA pair once.",
+                usage.samples,
             ),
+            ("koios_tenant_received_bytes_total", "Uncompressed size of write requests.", usage.bytes),
             ("koios_tenant_read_requests_total", "HTTP requests that read data of a tenant.", usage.reads),
         ] {
             e.counter(name, help, &[label], count as f64);

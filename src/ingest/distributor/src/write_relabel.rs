@@ -6,15 +6,19 @@
 use std::sync::Arc;
 
 use koios_config::RelabelRule;
+use koios_config::relabel::process;
 use koios_model::Labels;
 use koios_remote_api::{
-    PushBatch, PushError, PushExemplar, PushOutcome, PushRejectReason, PushSeries, WriteBackend,
+    PreparedBatch, PushBatch, PushError, PushExemplar, PushOutcome, PushRejectReason, PushSeries,
 };
 use koios_tenant::names::stored_labels;
 use koios_tenant::{LimitTable, STORED_LABEL, Tenancy};
 
 /// A batch with more series is relabelled off the network threads. That many take about a millisecond.
 const INLINE_SERIES_MAX: usize = 500;
+
+/// As in Mimir, a tenant's `metric_relabel_configs` can read its name in this label.
+const META_TENANT: &str = "__meta_tenant_id";
 
 /// Where the rules come from.
 #[derive(Clone)]
@@ -42,15 +46,26 @@ impl Relabelling {
         }
     }
 
-    /// A backend that applies the rules first.
-    pub fn before(self, backend: Arc<dyn WriteBackend>) -> Arc<dyn WriteBackend> {
-        Arc::new(RelabelledWrites { backend, relabelling: self })
+    /// Applies the rules to all parts.
+    pub(crate) async fn apply(&self, mut prepared: PreparedBatch) -> Result<PreparedBatch, PushError> {
+        let rules = self.current();
+        if rules.for_all.is_empty() && rules.of_tenants.is_none() {
+            return Ok(prepared);
+        }
+        let series: usize = prepared.parts.iter().map(|part| part.batch.series.len()).sum();
+        let work = move || {
+            for part in &mut prepared.parts {
+                let Relabelled { batch, numbers, refused } = relabel(&part.batch, &rules);
+                prepared.left_out = prepared.left_out.merged(part.replace(batch, numbers, refused));
+            }
+            prepared
+        };
+        if series <= INLINE_SERIES_MAX {
+            return Ok(work());
+        }
+        let done = tokio::task::spawn_blocking(work).await;
+        done.map_err(|e| PushError::Internal(format!("relabelling failed: {e}")))
     }
-}
-
-struct RelabelledWrites {
-    backend: Arc<dyn WriteBackend>,
-    relabelling: Relabelling,
 }
 
 /// What the rules have made of a batch.
@@ -64,12 +79,18 @@ struct Relabelled {
 
 pub(crate) fn new_labels(stored: &Labels, rules: &CurrentRules) -> Option<Labels> {
     let mark = stored.get(STORED_LABEL);
-    let of_tenant =
-        rules.of_tenants.iter().flat_map(|(table, default)| table.relabel_rules(mark.unwrap_or(default)));
-    let mut lists = std::iter::once(&*rules.for_all).chain(of_tenant).filter(|list| !list.is_empty());
-    let labels = lists.try_fold(stored.without(&[STORED_LABEL]), |labels, list| {
-        koios_config::relabel::process(&labels, list)
-    })?;
+    let apply = |labels: Labels, list: &[RelabelRule]| {
+        if list.is_empty() { Some(labels) } else { process(&labels, list) }
+    };
+    let mut labels = apply(stored.without(&[STORED_LABEL]), &rules.for_all)?;
+    if let Some((table, default)) = &rules.of_tenants {
+        let tenant = mark.unwrap_or(default);
+        let [relabel, drop_labels] = table.relabel_rules(tenant);
+        if !relabel.is_empty() {
+            labels = process(&labels.with(META_TENANT, tenant), relabel)?.without(&[META_TENANT]);
+        }
+        labels = apply(labels, drop_labels)?;
+    }
     Some(stored_labels(labels, mark))
 }
 
@@ -102,26 +123,6 @@ fn relabel(original: &PushBatch, rules: &CurrentRules) -> Relabelled {
     let moved = |e: &PushExemplar| Some(PushExemplar { series: positions[e.series as usize]?, ..e.clone() });
     batch.exemplars = original.exemplars.iter().filter_map(moved).collect();
     out
-}
-
-#[async_trait::async_trait]
-impl WriteBackend for RelabelledWrites {
-    async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let rules = self.relabelling.current();
-        if rules.for_all.is_empty() && rules.of_tenants.is_none() {
-            return self.backend.push(batch).await;
-        }
-        let Relabelled { batch, numbers, refused } = if batch.series.len() <= INLINE_SERIES_MAX {
-            relabel(&batch, &rules)
-        } else {
-            let work = tokio::task::spawn_blocking(move || relabel(&batch, &rules));
-            work.await.map_err(|e| PushError::Internal(format!("relabelling failed: {e}")))?
-        };
-        if batch.is_empty() {
-            return Ok(refused);
-        }
-        Ok(self.backend.push(Arc::new(batch)).await?.renumbered(&numbers).merged(refused))
-    }
 }
 
 #[cfg(test)]

@@ -61,7 +61,8 @@ impl tower::Service<Request<Body>> for MetricsService {
 async fn export(receiver: Arc<OtlpReceiver>, request: Request<Body>) -> Outcome {
     let (head, body) = request.into_parts();
     let encoding = head.headers.get("grpc-encoding").map_or("", |value| value.to_str().unwrap_or("?"));
-    let headers = ExportHeaders { format: Some(Format::Protobuf), encoding, length: None, is_grpc: true };
+    let headers =
+        ExportHeaders { format: Some(Format::Protobuf), encoding, is_grpc: true, ..ExportHeaders::default() };
     let scope = head.extensions.get::<TenantAccess>().map(|access| access.scope.clone());
     let request = receiver.collect(headers, scope, body.into_data_stream()).await;
     receiver.export(request).await

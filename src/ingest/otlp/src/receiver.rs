@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use koios_config::OtlpConfig;
 use koios_model::{Clock, Reloadable};
 use koios_remote_api::decompress::{self, DecompressError};
-use koios_remote_api::tenant_write::TenantWrite;
+use koios_remote_api::tenant_write::{RateCheck, TenantWrite};
 use koios_remote_api::{PushBatch, PushRejectReason, Receiver, SampleAccount, WriteLimits};
 use koios_telemetry::{Counter, CounterVec, Registry};
 use koios_tenant::{Tenancy, TenantScope};
@@ -45,6 +45,9 @@ pub struct OtlpSetup {
     pub clock: Arc<dyn Clock>,
 }
 
+/// How Mimir translates names by default.
+const MIMIR_STRATEGY: &str = "UnderscoreEscapingWithoutSuffixes";
+
 /// Receives OTLP metrics.
 pub struct OtlpReceiver {
     setup: OtlpSetup,
@@ -66,6 +69,8 @@ pub struct ExportHeaders<'a> {
     pub length: Option<usize>,
     /// Whether the message is in a gRPC frame.
     pub is_grpc: bool,
+    /// Whether it was sent to the path of Mimir.
+    pub is_for_mimir: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -83,6 +88,7 @@ pub struct Export {
     body: Vec<u8>,
     budget: Budget,
     tenant: Option<TenantWrite>,
+    is_for_mimir: bool,
 }
 
 /// Where the batch of a request is stored.
@@ -110,7 +116,8 @@ impl Destination<'_> {
         let (mut rejected, mut first) = (Vec::new(), 0);
         while (first as usize) < request.points.len() {
             let part = Arc::new(request.part(first));
-            let (stored, limits) = writes.store(&part, self.tenant, account).await?;
+            let rate = if first == 0 { RateCheck::Refuse } else { RateCheck::Owe };
+            let (stored, limits) = writes.store(&part, self.tenant, rate, account).await?;
             request.exemplars -= part.exemplars.len().saturating_sub(stored.exemplars_rejected as usize);
             request.limits.extend(limits.iter().map(ToString::to_string));
             rejected.extend(stored.rejected.into_iter().map(|(number, why)| (first + number, why)));
@@ -179,7 +186,7 @@ impl OtlpReceiver {
         if headers.is_grpc && !crate::grpc::remove_frame(&mut body)? {
             compression = Compression::None;
         }
-        Ok(Export { format, compression, body, budget, tenant })
+        Ok(Export { format, compression, body, budget, tenant, is_for_mimir: headers.is_for_mimir })
     }
 
     /// Stores a request and counts it.
@@ -210,9 +217,15 @@ impl OtlpReceiver {
     }
 
     async fn store(&self, request: Export) -> Outcome {
-        let Export { format, compression, body, mut budget, tenant } = request;
+        let Export { format, compression, body, mut budget, tenant, is_for_mimir } = request;
         let OtlpSetup { writes, translation, config, totals, clock, .. } = &self.setup;
-        let (how, limits) = (Translation { config: config.get(), ..translation.clone() }, *writes.limits());
+        let mut config = config.get();
+        let of_tenant = tenant.as_ref().and_then(|t| t.tenancy.limits.get().otlp_strategy(t.scope.single()?));
+        let of_path = (is_for_mimir && config.translation_strategy.is_empty()).then_some(MIMIR_STRATEGY);
+        if let Some(strategy) = of_tenant.or(of_path) {
+            strategy.clone_into(&mut config.translation_strategy);
+        }
+        let (how, limits) = (Translation { config, ..translation.clone() }, *writes.limits());
         let now_ms = clock.now_ms();
         // Also a small body may take long, so none is read on a network thread.
         let read = koios_scheduler::compute(move || {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use koios_actors::ingest::remote_write::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::NodeRole;
-use koios_distributor::ha_routing::{HaRouter, ha_settings};
+use koios_distributor::ha_routing::{ElectedWrites, HaRouter, ha_settings};
 use koios_distributor::ha_tracker::HaElections;
 use koios_distributor::ha_tracker::holders::ClusterHolders;
 use koios_distributor::partition_guard::PartitionGuard;
@@ -75,6 +75,7 @@ impl WritePath {
                 peers: peers.clone(),
                 views: gossip.subscribe(),
                 settings: ha_settings(receive.clone(), settings.tenancy.clone()),
+                relabelling: relabelling(wiring),
                 cache: cache.clone(),
             }),
             catalogue: blocks.storage.catalogue.view.clone(),
@@ -116,6 +117,7 @@ fn start_elections(wiring: Wiring<'_>, backend: Arc<dyn WriteBackend>) -> Arc<Ha
     let (peers, clock) = (peers.clone(), runtime.clock.clone());
     let holders = Arc::new(ClusterHolders { peers, views: gossip.subscribe(), clock: clock.clone() });
     let timeout_ms = settings.config.koios.receive.ha_failover_timeout_ms;
+    let backend = Arc::new(ElectedWrites { backend, tenancy: settings.tenancy.clone() });
     let elections =
         HaElections::new(backend, holders, runtime.accounts.open("ha_pairs", ""), clock, timeout_ms);
     elections.start(&runtime.tasks, &cluster.calls, queries.problems.clone(), registry)
@@ -131,7 +133,6 @@ fn open_receiver(
     cache: Arc<SeriesCache>,
 ) -> Arc<Receiver> {
     let Wiring { settings, components, .. } = wiring;
-    let writer = relabelling(wiring).before(writer);
     let limits = write_limits(&settings.config.koios.receive);
     let receiver =
         Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone())

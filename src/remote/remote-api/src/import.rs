@@ -170,6 +170,7 @@ pub fn label_limits(node: WriteLimits, scope: Option<&TenantScope>) -> WriteLimi
     };
     WriteLimits {
         labels: lower(node.labels, Resource::Labels),
+        info_labels: scope.map(|_| lower(node.labels, Resource::InfoLabels)),
         name_bytes: lower(node.name_bytes, Resource::LabelNameBytes),
         value_bytes: lower(node.value_bytes, Resource::LabelValueBytes),
         ..node

@@ -53,5 +53,5 @@ pub use receiver_counters::ReceiverCounters;
 pub use rejections::{PushRejectReason, Rejections};
 pub use sample_account::{DropKind, DropReason, Drops, SampleAccount, SampleAccounts, SampleTotals};
 pub use series_cache::SeriesCache;
-pub use write_backend::{PushError, PushOutcome, WriteBackend};
+pub use write_backend::{PreparedBatch, PreparedPart, PushError, PushOutcome, WriteBackend};
 pub use write_response::WriteResponse;

@@ -28,6 +28,8 @@ pub struct WriteLimits {
     pub histogram_bytes: usize,
     /// Number of labels of a series.
     pub labels: usize,
+    /// The same for a metric whose name ends with `_info`, if a tenant has another limit for these.
+    pub info_labels: Option<usize>,
     /// Length of a label name, in bytes.
     pub name_bytes: usize,
     /// Length of a label value, in bytes.
@@ -39,11 +41,13 @@ pub struct WriteLimits {
 impl WriteLimits {
     /// Whether a series is within the limits on labels.
     pub fn allows(&self, labels: &koios_model::Labels) -> bool {
+        let most =
+            self.info_labels.filter(|_| labels.metric_name().ends_with("_info")).unwrap_or(self.labels);
         // Most sets are too short to exceed any limit: a label takes at least three bytes.
-        labels.packed().len() <= self.labels.saturating_mul(3).min(self.name_bytes).min(self.value_bytes)
-            || (0..).zip(labels).all(|(at, (n, v))| {
-                at < self.labels && n.len() <= self.name_bytes && v.len() <= self.value_bytes
-            })
+        labels.packed().len() <= most.saturating_mul(3).min(self.name_bytes).min(self.value_bytes)
+            || (0..)
+                .zip(labels)
+                .all(|(at, (n, v))| at < most && n.len() <= self.name_bytes && v.len() <= self.value_bytes)
     }
 }
 
@@ -61,6 +65,7 @@ impl Default for WriteLimits {
             histogram_parts: 4 << 20,
             histogram_bytes: 1 << 20,
             labels: 128,
+            info_labels: None,
             name_bytes: 1 << 10,
             value_bytes: 64 << 10,
             help_bytes: 4 << 10,

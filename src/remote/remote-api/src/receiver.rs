@@ -19,7 +19,7 @@ use crate::rejections::{PushRejectReason, Rejections, display_labels};
 use crate::request_body::{RequestBody, SpareBuffers};
 use crate::sample_account::{DropReason, SampleAccount};
 use crate::series_cache::SeriesCache;
-use crate::tenant_write::TenantWrite;
+use crate::tenant_write::{RateCheck, TenantWrite, push_in_order};
 use crate::write_backend::{PushError, PushOutcome, WriteBackend, count_dropped};
 use crate::write_response::{WriteResponse, WrittenCounts};
 use crate::{decode_v1, decode_v2, decompress};
@@ -138,13 +138,9 @@ impl Receiver {
         bytes: usize,
         account: &SampleAccount,
     ) -> Result<(), PushError> {
-        let result =
-            tenant.filter(|_| !batch.is_empty()).map_or(Ok(()), |tenant| tenant.admit(batch, Some(bytes)));
-        if let Err(PushError::Refused(_) | PushError::TooLarge(_)) = result {
-            account.count(batch.samples.len() as u64, 0, 0);
-            count_dropped(account, REFUSED, batch, 0..batch.samples.len() as u32);
-        }
-        result
+        let tenant = tenant.filter(|_| !batch.is_empty());
+        let result = tenant.map_or(Ok(()), |tenant| tenant.admit(batch, Some(bytes)));
+        result.inspect_err(|error| count_refusal(error, batch, account))
     }
 
     /// Stores an admitted request or a part of it, and counts it in `account`. Also returns the limits of the tenant that
@@ -156,11 +152,15 @@ impl Receiver {
         &self,
         batch: &Arc<PushBatch>,
         tenant: Option<&TenantWrite>,
+        rate: RateCheck,
         account: &SampleAccount,
     ) -> Result<(PushOutcome, Vec<Limit>), PushError> {
         match tenant.zip(tenant.and_then(TenantWrite::split_label)) {
-            Some((sender, label)) => self.store_split(batch, sender, label, account).await,
-            None => self.store_whole(batch, tenant, account).await,
+            Some((sender, label)) => self.store_split(batch, sender, label, rate, account).await,
+            None => {
+                let stored = self.store_whole(batch, tenant, rate, account).await;
+                stored.inspect_err(|error| count_refusal(error, batch, account))
+            }
         }
     }
 
@@ -169,13 +169,13 @@ impl Receiver {
         &self,
         batch: &Arc<PushBatch>,
         tenant: Option<&TenantWrite>,
+        rate: RateCheck,
         account: &SampleAccount,
     ) -> Result<(PushOutcome, Vec<Limit>), PushError> {
-        let (outcome, limits) = match tenant {
-            _ if batch.is_empty() => return Ok(Default::default()),
-            Some(tenant) => tenant.push_admitted(&*self.backend, batch).await?,
-            None => (self.backend.push(batch.clone()).await?, Vec::new()),
-        };
+        if batch.is_empty() {
+            return Ok(Default::default());
+        }
+        let (outcome, limits) = push_in_order(&*self.backend, batch, tenant, rate).await?;
         let received = batch.samples.len() as u32 - outcome.of_pairs;
         let stored = received.saturating_sub(outcome.relabelled + outcome.rejected.len() as u32);
         account.count(received.into(), stored.into(), 0);
@@ -324,10 +324,11 @@ impl Receiver {
         if let Err(e) = Self::admit(&batch, tenant.as_ref(), bytes, &self.account) {
             return WriteResponse::from_push_error(&head, e);
         }
-        let (outcome, limits) = match self.store(&batch, tenant.as_ref(), &self.account).await {
-            Ok(outcome) => outcome,
-            Err(e) => return WriteResponse::from_push_error(&head, e),
-        };
+        let (outcome, limits) =
+            match self.store(&batch, tenant.as_ref(), RateCheck::Refuse, &self.account).await {
+                Ok(outcome) => outcome,
+                Err(e) => return WriteResponse::from_push_error(&head, e),
+            };
         faults.count_in(&self.account);
         let stored = count_stored(&batch, &outcome, &mut faults);
         add(&c.exemplars_rejected, decoded.exemplars - stored.exemplars.min(decoded.exemplars));
@@ -362,6 +363,14 @@ impl Receiver {
             );
         }
         answer
+    }
+}
+
+/// Counts the samples of a batch as dropped if the error is a refusal for good.
+fn count_refusal(error: &PushError, batch: &PushBatch, account: &SampleAccount) {
+    if let PushError::Refused(_) | PushError::TooLarge(_) = error {
+        account.count(batch.samples.len() as u64, 0, 0);
+        count_dropped(account, REFUSED, batch, 0..batch.samples.len() as u32);
     }
 }
 

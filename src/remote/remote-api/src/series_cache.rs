@@ -120,8 +120,8 @@ impl SeriesCache {
     }
 
     /// Adds the series that were unknown when their request was decoded, without ids. They must have passed all checks.
-    pub(crate) fn remember(&self, series: &[PushSeries]) {
-        let new = series.iter().filter_map(|series| match series.identity? {
+    pub(crate) fn remember<'a>(&self, series: impl IntoIterator<Item = &'a PushSeries>) {
+        let new = series.into_iter().filter_map(|series| match series.identity? {
             (fingerprint, None) => {
                 Some((fingerprint, Some(CachedSeries { id: NO_ID, hash: series.hash64() })))
             }

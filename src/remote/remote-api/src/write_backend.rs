@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::batch::PushBatch;
+use crate::ha_pairs::Sender;
 use crate::rejections::{PushRejectReason, display_labels};
 use crate::sample_account::{DropReason, SampleAccount};
 
@@ -99,6 +100,57 @@ pub enum PushError {
     Internal(String),
 }
 
+/// The series of one sender of an HA pair, or those of no pair.
+#[derive(Debug)]
+pub struct PreparedPart {
+    /// Its replica label is removed.
+    pub sender: Option<Sender>,
+    /// The series with the labels that they are stored with.
+    pub batch: Arc<PushBatch>,
+    /// For each sample, its number in the whole batch; `None` if the numbers are the same.
+    pub numbers: Option<Vec<u32>>,
+}
+
+impl PreparedPart {
+    /// Turns an outcome for this part into one for the whole batch.
+    pub(crate) fn renumber(&self, outcome: PushOutcome) -> PushOutcome {
+        match &self.numbers {
+            Some(numbers) => outcome.renumbered(numbers),
+            None => outcome,
+        }
+    }
+
+    /// Goes on with `rest`, whose samples had the numbers `kept` in this part. `of_others` is the outcome for the other ones,
+    /// which is returned with their numbers in the whole batch.
+    pub fn replace(&mut self, rest: PushBatch, mut kept: Vec<u32>, of_others: PushOutcome) -> PushOutcome {
+        let of_others = self.renumber(of_others);
+        if let Some(numbers) = &self.numbers {
+            kept.iter_mut().for_each(|number| *number = numbers[*number as usize]);
+        }
+        (self.batch, self.numbers) = (Arc::new(rest), Some(kept));
+        of_others
+    }
+}
+
+/// What is to be stored of a batch.
+#[derive(Debug)]
+pub struct PreparedBatch {
+    /// Each sample is in at most one.
+    pub parts: Vec<PreparedPart>,
+    /// The outcome for the samples that are in none.
+    pub left_out: PushOutcome,
+}
+
+impl PreparedBatch {
+    /// The batch as it is.
+    pub fn whole(batch: Arc<PushBatch>) -> Self {
+        Self {
+            parts: vec![PreparedPart { sender: None, batch, numbers: None }],
+            left_out: PushOutcome::default(),
+        }
+    }
+}
+
 /// Stores batches.
 ///
 /// An implementation over several nodes counts the quorum per series. If too few nodes answered for some series, it
@@ -112,4 +164,20 @@ pub trait WriteBackend: Send + Sync + 'static {
     /// # Errors
     /// When there is no result for each sample.
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError>;
+
+    /// Divides a batch from outside by its senders, and relabels it. Nothing is stored yet.
+    ///
+    /// # Errors
+    /// When nothing can be stored now.
+    async fn prepare(&self, batch: Arc<PushBatch>) -> Result<PreparedBatch, PushError> {
+        Ok(PreparedBatch::whole(batch))
+    }
+
+    /// Like `push`, for a part that has a sender.
+    ///
+    /// # Errors
+    /// When there is no result for each sample.
+    async fn push_from(&self, _sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        self.push(batch).await
+    }
 }

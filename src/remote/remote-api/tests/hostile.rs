@@ -22,6 +22,7 @@ const SMALL: WriteLimits = WriteLimits {
     exemplars: 50,
     families: 50,
     symbols: 1000,
+    info_labels: None,
     label_bytes: 1 << 16,
     histogram_parts: 1000,
     histogram_bytes: 4096,

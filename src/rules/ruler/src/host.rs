@@ -37,7 +37,9 @@ impl RuleHost for NodeRuleHost {
         let (tenant, _) = split_name(&group.file);
         let alert = |Notification { labels, annotations, starts_at_ms, ends_at_ms }| Alert {
             // Alertmanagers are shared: this keeps equal alerts of tenants apart, and lets routes choose.
-            labels: tenant.map(|tenant| labels.with(BLOCK_LABEL, tenant)).unwrap_or(labels),
+            labels: tenant
+                .map(|tenant| koios_tenant::names::with_tenant(&labels, BLOCK_LABEL, tenant))
+                .unwrap_or(labels),
             annotations,
             starts_at_ms,
             ends_at_ms,

@@ -91,8 +91,7 @@ impl RuleStorage {
             _ if samples.is_empty() => return Ok(None),
             Some((tenancy, scope)) => {
                 let tenant = TenantWrite { tenancy, scope };
-                let (outcome, limits) =
-                    tenant.push(&*self.writer, &to_batch(samples, Labels::clone), None).await?;
+                let (outcome, limits) = tenant.push(&*self.writer, to_batch(samples, Labels::clone)).await?;
                 (outcome, limits.first().map(ToString::to_string))
             }
             None => {

@@ -187,7 +187,9 @@ impl ServerSet {
         );
         let scheme = if self.config.targets.scheme == Scheme::Https { "https" } else { "http" };
         let path = format!("{}/api/v1/query", self.config.path_prefix.trim_end_matches('/'));
-        let url = |address| format!("{scheme}://{address}/{}", path.trim_start_matches('/'));
+        let url = |address: String| {
+            format!("{scheme}://{}/{}", koios_config::url_authority(&address), path.trim_start_matches('/'))
+        };
         let mut servers = self.servers.lock();
         let server = |url: String| {
             servers.iter().find(|server| server.url == url).cloned().unwrap_or_else(|| {

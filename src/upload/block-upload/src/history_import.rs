@@ -107,7 +107,7 @@ impl HistoryImport {
         let data = json!({
             // A block that crosses no multiple of this time is compacted like those that are cut from the head.
             "blockMilliseconds": self.policy.ranges_ms.last(),
-            "labelLimits": [limits.labels, limits.name_bytes, limits.value_bytes],
+            "labelLimits": [limits.labels, limits.name_bytes, limits.value_bytes, limits.info_labels],
             "series": series_count,
             "tenant": scope.as_ref().and_then(TenantScope::single),
             "storage": self.storage_identity(),

@@ -93,7 +93,7 @@ impl HaLabels {
     }
 
     /// Divides the batch of one request by sender; `None` if no series belongs to a pair. Metadata, and series of no
-    /// pair, are in the part for `None`. New series enter the cache.
+    /// pair, are in the part for `None`. New series of pairs enter the cache.
     pub fn split(
         &self,
         batch: &PushBatch,
@@ -103,7 +103,10 @@ impl HaLabels {
         if senders.iter().all(Option::is_none) {
             return None;
         }
-        cache.remember(&batch.series);
+        // The others are stored as they are, and enter the cache when they have passed the limits.
+        let of_pairs =
+            batch.series.iter().zip(&of_series).filter(|(_, (sender, _))| senders[*sender].is_some());
+        cache.remember(of_pairs.map(|(series, _)| series));
         let mut parts = Vec::from_iter(senders.iter().map(|_| BatchPart::default()));
         if let [only] = &mut parts[..] {
             only.batch.series.reserve(batch.series.len());

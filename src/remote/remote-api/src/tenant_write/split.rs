@@ -14,7 +14,7 @@ use crate::batch::{PushBatch, PushExemplar};
 use crate::receiver::Receiver;
 use crate::rejections::PushRejectReason;
 use crate::sample_account::SampleAccount;
-use crate::tenant_write::TenantWrite;
+use crate::tenant_write::{RateCheck, TenantWrite};
 use crate::write_backend::{PushError, PushOutcome};
 
 /// Tenants of one request that are stored at the same time.
@@ -95,10 +95,12 @@ impl Receiver {
         batch: &PushBatch,
         sender: &TenantWrite,
         label: &str,
+        rate: RateCheck,
         account: &SampleAccount,
     ) -> Result<(PushOutcome, Vec<Limit>), PushError> {
         let mut parts = split(batch, label, sender.name()?).into_iter();
-        let mut next = || parts.next().map(|(tenant, part)| self.store_part(sender, tenant, part, account));
+        let mut next =
+            || parts.next().map(|(tenant, part)| self.store_part(sender, tenant, part, rate, account));
         let mut running = stream::FuturesUnordered::from_iter((0..TENANTS_IN_FLIGHT).map_while(|_| next()));
         let (mut all, mut rejected, mut limits, mut errors) =
             (PushOutcome::default(), Vec::new(), Vec::new(), Vec::new());
@@ -126,6 +128,7 @@ impl Receiver {
         sender: &TenantWrite,
         tenant: &str,
         TenantPart { batch, numbers }: TenantPart,
+        rate: RateCheck,
         account: &SampleAccount,
     ) -> Result<(PushOutcome, Vec<Limit>), PushError> {
         let batch = Arc::new(batch);
@@ -143,16 +146,14 @@ impl Receiver {
             return refused(PushRejectReason::TenantDenied, None);
         };
         let tenant = TenantWrite { tenancy: sender.tenancy.clone(), scope };
-        match tenant.admit(&batch, None) {
+        if tenant.admit(&batch, None).is_err() {
+            return refused(PushRejectReason::TenantLimit, None);
+        }
+        match self.store_whole(&batch, Some(&tenant), rate, account).await {
             Err(PushError::TooLarge(_)) => {
                 refused(PushRejectReason::TenantLimit, tenant.scope.limit(Resource::SampleBurst))
             }
-            Err(PushError::Refused(_)) => refused(PushRejectReason::TenantLimit, None),
-            Err(error) => Err(error),
-            Ok(()) => {
-                let (outcome, limits) = self.store_whole(&batch, Some(&tenant), account).await?;
-                Ok((outcome.renumbered(&numbers), limits))
-            }
+            stored => stored.map(|(outcome, limits)| (outcome.renumbered(&numbers), limits)),
         }
     }
 }
