@@ -100,7 +100,8 @@ class Manifests(unittest.TestCase):
             "queueConfig": {"capacity": 5000000, "retryOnRateLimit": True, "maxRetries": 3, "minShards": 0},
             "writeRelabelConfigs": [{"action": "Replace", "sourceLabels": ["a"], "targetLabel": "b", "replacement": ""}],
         }
-        spec = {"remoteWrite": [entry], "secrets": ["login", "etcd"], "sampleLimit": 7, "additionalScrapeConfigs": [{"job_name": "own"}]}
+        signed = [{"url": "https://b.test", "sigv4": {}}, {"url": "https://c.test", "sigv4": {"useFIPSSTSEndpoint": True}}]
+        spec = {"remoteWrite": [entry, *signed], "secrets": ["login", "etcd"], "sampleLimit": 7, "additionalScrapeConfigs": [{"job_name": "own"}]}
         text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps({"prometheusSpec": spec}))
         objects = {item["kind"]: item for item in yaml.safe_load_all(text) if item}
         config, secret = yaml.safe_load(objects["ConfigMap"]["data"]["koios.yml"]), "/etc/prometheus/secrets/login"
@@ -110,7 +111,7 @@ class Manifests(unittest.TestCase):
             "tls_config": {"ca_file": "/etc/prometheus/configmaps/login/ca", "cert_file": f"{secret}/crt", "key_file": f"{secret}/key"},
             "queue_config": {"capacity": 5000000, "retry_on_http_429": True},
             "write_relabel_configs": [{"action": "replace", "source_labels": ["a"], "target_label": "b", "replacement": ""}],
-        }])
+        }, signed[0], {"url": "https://c.test", "sigv4": {"use_fips_sts_endpoint": True}}])
         self.assertEqual((config["global"]["sample_limit"], config["scrape_configs"][0]), (7, {"job_name": "own"}))
         mounts = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
         paths = ["/etc/prometheus/configmaps/login", "/etc/prometheus/secrets/etcd", secret]

@@ -25,7 +25,7 @@ macro_rules! cases {
 
 cases! {
     #[ignore = "needs bash"]
-    check_config_reads_rule_files hint_for_renamed_field relabel_rules_with_defaults
+    check_config_reads_rule_files hint_for_renamed_field local_time_in_templates relabel_rules_with_defaults
     rule_file_with_empty_annotation;
     #[ignore = "needs bash, curl"]
     api_with_double_slash delete_series_with_offset file_sd_null_targets get_query_with_raw_characters

@@ -51,7 +51,8 @@ export function parseTime(input: string, zone: string): number | undefined {
   const [, date, time = "00:00", offset] =
     /^(\d{4}-\d\d-\d\d)(?:[ T]([\d:.]+))? ?(Z|[+-]\d\d:?\d\d)?$/.exec(text) ?? [];
   const written = Date.parse(`${date}T${time.replace(/^\d:/, "0$&")}${offset ?? "Z"}`) / 1000;
-  if (!isTime(written)) return undefined;
+  // `Date` takes 30 February as a day of March.
+  if (!isTime(written) || new Date(date!).toISOString().slice(0, 10) !== date) return undefined;
   if (offset) return written;
   const offsetAt = (t: number) => Date.parse(`${formatTime(t, zone).replace(" ", "T")}Z`) / 1000 - Math.floor(t);
   // The first offset may be that of the other side of a change to or from summer time.

@@ -14,12 +14,15 @@ A value of the operator in the spelling of a configuration file, as the field "v
   {{- end }}
 {{- else if kindIs "map" .value }}
   {{- $result = dict }}
-  {{- $renamed := dict "azureAd" "azuread" "keySecret" "key" "messageVersion" "protobuf_message" "retryOnRateLimit" "retry_on_http_429" }}
+  {{- $renamed := dict "azureAd" "azuread" "keySecret" "key" "messageVersion" "protobuf_message" "retryOnRateLimit" "retry_on_http_429" "useFIPSSTSEndpoint" "use_fips_sts_endpoint" }}
   {{- range $field, $value := .value }}
     {{- $key := get $renamed $field | default (regexReplaceAll "([a-z0-9])([A-Z])" $field "${1}_${2}" | lower) }}
     {{- $map := ternary $value (dict) (kindIs "map" $value) }}
     {{- $reference := $map.secret | default $map.configMap | default $map }}
-    {{- if or (eq $field "maxRetries") (and (empty $value) (not (kindIs "bool" $value)) (not (has $field (list "replacement" "separator")))) }}
+    {{- if and (has $field (list "sigv4" "sdk" "managedIdentity")) (kindIs "map" $value) (empty $value) }}
+      {{- /* An empty section means the credentials of the environment. */}}
+      {{- $_ := set $result $key dict }}
+    {{- else if or (eq $field "maxRetries") (and (empty $value) (not (kindIs "bool" $value)) (not (has $field (list "replacement" "separator")))) }}
     {{- else if has $field (list "headers" "endpointParams" "requiredMatchers") }}
       {{- $_ := set $result $key $value }}
     {{- else if eq $field "action" }}

@@ -35,9 +35,10 @@ pub trait Document {
         self.text(path).trim().parse().unwrap_or(0)
     }
 
-    /// Whether the value is `true` or `1`.
+    /// Whether the value is `1`, or true in a spelling of YAML.
     fn flag(&self, path: &str) -> bool {
-        matches!(&*self.text(path), "true" | "1")
+        let text = self.text(path);
+        text == "1" || koios_config::yaml::boolean(&text) == Some(true)
     }
 
     /// A single value counts as a list of one, because XML does not tell them apart.

@@ -91,6 +91,8 @@ struct ClientKey {
     keeps_method: bool,
     /// Host and port to connect to, if the URL has `server_name` in their place.
     address: Option<String>,
+    /// The network interface of a link-local address.
+    interface: Option<String>,
     /// Otherwise each request opens a connection.
     reuses_connections: bool,
 }
@@ -175,7 +177,10 @@ impl HttpClient {
     /// Invalid files, certificates or tokens; see `HttpError`.
     pub async fn request(&self, method: reqwest::Method, url: &str) -> Result<RequestBuilder, HttpError> {
         let invalid = |e| HttpError::Config(format!("{:?}: {e}", MaskedUrl::new(url).to_string()));
-        let mut parsed = Url::parse(url).map_err(invalid)?;
+        let (plain, interface) = koios_config::split_interface(url);
+        let mut parsed = Url::parse(&plain).map_err(invalid)?;
+        // A fragment is never sent. It stays with the request, so a repetition finds the same client.
+        parsed.set_fragment(interface);
         let differs = |name: &&str| parsed.scheme() == "https" && parsed.host_str() != Some(name);
         let Some(name) = self.config.tls.server_name.as_deref().filter(differs) else {
             let client = self.client(&method, &parsed, None, true)?;
@@ -252,7 +257,8 @@ impl HttpClient {
         let with_port =
             |host: &str| if url.port().is_some() { host.to_owned() } else { format!("{host}:443") };
         let address = real_host.filter(|_| self.unix_socket.is_none()).map(with_port);
-        let key = ClientKey { keeps_method: !method.is_safe(), address, reuses_connections };
+        let interface = url.fragment().map(str::to_owned);
+        let key = ClientKey { keeps_method: !method.is_safe(), address, interface, reuses_connections };
         let (stamp, now_ns) = (stamp(&self.config.tls), self.clock.mono_ns());
         if let Some((client, _, used_ns)) = self.built.lock().get_mut(&key).filter(|built| built.1 == stamp) {
             *used_ns = now_ns;
@@ -266,6 +272,9 @@ impl HttpClient {
         let mut b = (self.settings)(b.redirect(redirects.policy()));
         if !reuses_connections {
             b = b.pool_max_idle_per_host(0);
+        }
+        if let Some(interface) = &key.interface {
+            b = b.interface(interface);
         }
         if let Some(path) = &self.unix_socket {
             b = b.unix_socket(path.as_path());

@@ -1,6 +1,6 @@
 //! Timestamps: `i64` milliseconds since the epoch, and their formats in the API.
 //!
-//! Invariant: numbers are formatted and parsed without calendar types, so there is no limit on the year.
+//! Invariant: times are formatted without calendar types, so there is no limit on the year.
 
 use crate::format::parse_go_float;
 
@@ -21,61 +21,21 @@ pub fn push_json_timestamp(out: &mut String, ms: i64) {
 }
 
 /// Parses a time parameter: float seconds (rounded to milliseconds) or RFC 3339. `None` when the text is neither,
-/// or out of range.
+/// or too large for milliseconds. The first and last time of Prometheus become times that leave room for sums.
 pub fn parse_time(text: &str) -> Option<i64> {
-    if let Some(seconds) = parse_go_float(text) {
-        let ms = (seconds * 1000.0).round();
-        return (ms.is_finite() && ms.abs() < 9.2e18).then_some(ms as i64);
+    const FAR_MS: i64 = i64::MAX / 1_000_000;
+    match (text, parse_go_float(text).map(|seconds| (seconds * 1000.0).round())) {
+        ("-292273086-05-16T16:47:06Z", _) => Some(-FAR_MS),
+        ("292277025-08-18T07:12:54.999999999Z", _) => Some(FAR_MS),
+        (_, Some(ms)) if ms.abs() < 9.2e18 => Some(ms as i64),
+        (_, Some(ms)) => (ms.abs() <= i64::MAX as f64).then(|| FAR_MS * ms.signum() as i64),
+        (_, None) => parse_rfc3339(text),
     }
-    parse_rfc3339(text)
 }
 
 /// Parses RFC 3339 with an optional fraction into milliseconds.
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
-    let b = text.as_bytes();
-    if b.len() < 20
-        || b[4] != b'-'
-        || b[7] != b'-'
-        || !matches!(b[10], b'T' | b't' | b' ')
-        || b[13] != b':'
-        || b[16] != b':'
-    {
-        return None;
-    }
-    let num = |r: std::ops::Range<usize>| -> Option<i64> {
-        let s = text.get(r)?;
-        s.bytes().all(|c| c.is_ascii_digit()).then(|| s.parse().ok())?
-    };
-    let (year, month, day) = (num(0..4)?, num(5..7)?, num(8..10)?);
-    let (hour, minute, second) = (num(11..13)?, num(14..16)?, num(17..19)?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let mut at = 19;
-    let mut ms = 0;
-    if b.get(at) == Some(&b'.') {
-        let start = at + 1;
-        at = start;
-        while b.get(at).is_some_and(u8::is_ascii_digit) {
-            at += 1;
-        }
-        let digits = text.get(start..at)?;
-        if digits.is_empty() {
-            return None;
-        }
-        let padded: String = digits.chars().chain("000".chars()).take(3).collect();
-        ms = padded.parse().ok()?;
-    }
-    let offset_minutes = match b.get(at)? {
-        b'Z' | b'z' if at + 1 == b.len() => 0,
-        sign @ (b'+' | b'-') if b.len() == at + 6 && b[at + 3] == b':' => {
-            let minutes = num(at + 1..at + 3)? * 60 + num(at + 4..at + 6)?;
-            if *sign == b'-' { -minutes } else { minutes }
-        }
-        _ => return None,
-    };
-    let days = days_from_civil(year, month, day);
-    Some(((days * 24 + hour) * 60 + minute - offset_minutes) * 60_000 + second * 1000 + ms)
+    chrono::DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis())
 }
 
 /// Formats milliseconds as RFC 3339 in UTC with a millisecond fraction, e.g. `2026-11-23T02:33:15.120Z`.
@@ -135,6 +95,11 @@ mod tests {
         for bad in ["", "abc", "NaN", "2015-13-01T00:00:00Z", "2015-01-01T00:00:00", "1e300"] {
             assert_eq!(parse_time(bad), None, "{bad}");
         }
+        for (day, exists) in [("2026-02-29", false), ("2028-02-29", true), ("2026-04-31", false)] {
+            assert_eq!(parse_time(&format!("{day}T00:00:00Z")).is_some(), exists, "{day}");
+        }
+        assert_eq!(parse_time("-9223309901257974"), Some(i64::MIN / 1_000_000));
+        assert_eq!(parse_time("9223309901257974.999"), parse_time("292277025-08-18T07:12:54.999999999Z"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use koios_config::{MaskedUrl, ScrapeConfig, is_loopback_address, mask_address, mask_labels};
+use koios_config::{MaskedUrl, ScrapeConfig, is_loopback_address, mask_address, mask_labels, url_authority};
 use koios_model::duration::{format_duration, parse_duration};
 use koios_model::{Labels, LabelsBuilder};
 use xxhash_rust::xxh3::xxh3_64;
@@ -180,7 +180,7 @@ pub(crate) fn relabel(
         return Err(TargetError::BadAddress(address));
     }
     let scheme = b.get(SCHEME);
-    if !matches!(scheme, "http" | "https") {
+    if !["http", "https"].iter().any(|known| known.eq_ignore_ascii_case(scheme)) {
         return Err(TargetError::BadScheme(scheme.to_owned()));
     }
     let (interval_ms, timeout_ms) = (time(&b, INTERVAL, "interval")?, time(&b, TIMEOUT, "timeout")?);
@@ -252,7 +252,8 @@ fn url(labels: &Labels, job: &ScrapeConfig) -> String {
     params.sort();
     let path = labels.value(METRICS_PATH);
     let slash = if path.starts_with('/') || path.is_empty() { "" } else { "/" };
-    let mut out = format!("{}://{}{slash}", labels.value(SCHEME), labels.value(ADDRESS));
+    let (scheme, host) = (labels.value(SCHEME).to_ascii_lowercase(), url_authority(labels.value(ADDRESS)));
+    let mut out = format!("{scheme}://{host}{slash}");
     escape(&mut out, path, b"/$&+,;=:@-_.~!'()*");
     let mut lead = '?';
     for (name, values) in &params {
@@ -332,6 +333,18 @@ pub(crate) mod tests {
         }
         let text = "scrape_configs: [{job_name: j, static_configs: [{targets: ['u:hunter2@h:1']}]}]";
         assert!(!koios_config::parse(text, "t.yml").unwrap().redacted_yaml().contains("hunter2"));
+    }
+
+    #[test]
+    fn addresses_and_schemes_are_taken_as_prometheus_takes_them() {
+        let by_label = "relabel_configs: [{target_label: __scheme__, replacement: HTTPS}]";
+        for (lines, address, url) in [
+            ("scheme: HTTPS", "fd00::4:9100", "https://[fd00::4]:9100/metrics"),
+            (by_label, "[fe80::4%eth0]:9100", "https://[fe80::4%25eth0]:9100/metrics"),
+        ] {
+            let target = one(&job(lines), address).unwrap().unwrap();
+            assert_eq!((target.url.reveal(), target.labels.value("instance")), (url, address));
+        }
     }
 
     #[test]

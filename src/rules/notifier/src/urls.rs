@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use koios_config::{AlertmanagerConfig, MaskedUrl};
+use koios_config::{AlertmanagerConfig, MaskedUrl, url_authority};
 use koios_model::LabelsBuilder;
 use koios_scrape::TargetGroup;
 use koios_scrape::target::ADDRESS;
@@ -55,5 +55,6 @@ impl AlertmanagerUrls {
 }
 
 fn url(labels: &LabelsBuilder) -> String {
-    format!("{}://{}/{}", labels.get(SCHEME), labels.get(ADDRESS), labels.get(PATH).trim_start_matches('/'))
+    let (scheme, host) = (labels.get(SCHEME).to_ascii_lowercase(), url_authority(labels.get(ADDRESS)));
+    format!("{scheme}://{host}/{}", labels.get(PATH).trim_start_matches('/'))
 }

@@ -3,7 +3,7 @@
 //! Removes the prefix before routing, so no handler knows of it. Pages use relative links. As in Prometheus, `/` leads to
 //! the prefix, and other paths without it are not found. `/metrics` is the exception: nodes scrape each other there.
 //! The other paths under which clients look for the ruler API become `/config/v1/rules` here too, and Mimir's paths of the
-//! query API lose their `/prometheus`.
+//! query API lose their `/prometheus`, and those of Cortex their `/api/prom`.
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -106,18 +106,22 @@ const RULER_CLIENTS: [&str; 3] = ["mimirtool", "Alloy", "GrafanaAgent"];
 /// The path of the ruler API for which a path stands, if any. Mimir has the API below `/prometheus`, and had it at
 /// `/api/v1/rules`. That path alone is also Prometheus' list of rules, so there the client decides.
 fn ruler_path(path: &str, is_ruler_client: bool) -> Option<String> {
+    let of_cortex = path.strip_prefix("/api/prom/rules");
     let path = path.strip_prefix("/prometheus").unwrap_or(path);
     let older = || path.strip_prefix("/api/v1/rules").filter(|rest| is_ruler_client || !rest.is_empty());
-    let rest = path.strip_prefix("/config/v1/rules").or_else(older)?;
+    let rest = of_cortex.or(path.strip_prefix("/config/v1/rules")).or_else(older)?;
     (rest.is_empty() || rest.starts_with('/')).then(|| format!("/config/v1/rules{rest}"))
 }
 
 /// What Mimir serves below `/prometheus/api/v1/`. Other routes get no second path, which a proxy would not know to block.
 const MIMIR_ROUTES: &str = "query query_range query_exemplars series labels label metadata read format_query rules alerts status/buildinfo";
 
-/// The path of the query API for which a path of Mimir stands, if any.
+/// The path of the API for which a path of Mimir or Cortex stands, if any.
 fn query_path(path: &str) -> Option<String> {
-    let route = path.strip_prefix("/prometheus/api/v1/")?;
+    if path == "/api/prom/push" {
+        return Some("/api/v1/push".to_owned());
+    }
+    let route = path.strip_prefix("/prometheus/api/v1/").or(path.strip_prefix("/api/prom/api/v1/"))?;
     let is_route = |known: &str| route == known || (known == "label" && route.starts_with("label/"));
     MIMIR_ROUTES.split(' ').any(is_route).then(|| format!("/api/v1/{route}"))
 }
@@ -194,6 +198,21 @@ mod tests {
         for other in ["/api/v1/rules", "/api/v1/rulesets", "/prometheus/api/v1/admin/tsdb/snapshot"] {
             assert_eq!(ruler_path(other, false), None);
         }
+    }
+
+    #[test]
+    fn the_paths_of_cortex_stand_for_those_of_mimir() {
+        let route = |path| RoutePrefix::default().route_path(&format!("/api/prom{path}")).unwrap();
+        assert_eq!(
+            ["/push", "/api/v1/label/a/values", "/api/v1/rules", "/rules/a", "/api/v1/targets"].map(route),
+            [
+                "/api/v1/push",
+                "/api/v1/label/a/values",
+                "/api/v1/rules",
+                "/config/v1/rules/a",
+                "/api/prom/api/v1/targets"
+            ]
+        );
     }
 
     #[test]

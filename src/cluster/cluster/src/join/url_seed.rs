@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 pub(super) fn is_url(seed: &str) -> bool {
-    seed.starts_with("http://") || seed.starts_with("https://")
+    seed.split_once("://")
+        .is_some_and(|(scheme, _)| matches!(&*scheme.to_ascii_lowercase(), "http" | "https"))
 }
 
 /// `HOST:PORT` for a URL, and any other seed as it is. A node with TLS or a login is taken to have the default port.

@@ -27,7 +27,8 @@ pub const ANSWER_MAX: u64 = 64 << 20;
 /// Sum of all answers of one API in one refresh, bytes.
 const RECEIVED_MAX: u64 = 256 << 20;
 const PAGES_MAX: usize = 5000;
-const CONCURRENT_REQUESTS: usize = 8;
+/// Requests of one refresh at a time.
+pub const CONCURRENT_REQUESTS: usize = 8;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a request is repeated when the server limits its rate, and the longest pause before that.
 const RETRIES: u64 = 3;

@@ -154,7 +154,7 @@ fn a_converted_histogram_does_not_shift_the_line_that_ends_it() {
     let mut s = state("convert_classic_histograms_to_nhcb: true\nalways_scrape_classic_histograms: true");
     let page = |t: i64| format!("# TYPE h histogram\nh_count 1 5\nh_sum 2 {t}\n# TYPE g gauge\ng 3\n");
     scrape(&mut s, 10, &page(5));
-    assert_eq!(scrape(&mut s, 20, &page(6)).0, ["h_count 1 @5", "h 0 @5", "h_sum 2 @6", "g 3 @20"]);
+    assert_eq!(scrape(&mut s, 20, &page(6)).0, ["h_count 1 @5", "h_sum 2 @6", "h 0 @5", "g 3 @20"]);
 }
 
 #[test]

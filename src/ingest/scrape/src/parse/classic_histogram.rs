@@ -14,7 +14,7 @@ pub(super) struct ClassicHistogram {
     /// Upper bounds with cumulative counts, in any order.
     pub buckets: Vec<(f64, f64)>,
     pub count: Option<f64>,
-    pub sum: f64,
+    pub sum: Option<f64>,
     pub exemplars: Vec<ExposedExemplar>,
     /// The bounds of the histogram before. The next one shares them if it has the same.
     bounds: Arc<[f64]>,
@@ -29,11 +29,18 @@ impl ClassicHistogram {
         }
     }
 
+    /// Whether it has all kinds of lines.
+    pub fn is_complete(&self) -> bool {
+        self.sum.is_some()
+            && self.count.is_some()
+            && self.buckets.iter().rfind(|b| b.0 == f64::INFINITY).is_some()
+    }
+
     /// Begins the next one.
     pub fn clear(&mut self) {
         self.buckets.clear();
         self.exemplars.clear();
-        (self.count, self.sum) = (None, 0.0);
+        (self.count, self.sum) = (None, None);
     }
 
     fn native(&mut self) -> Option<NativeHistogram> {
@@ -56,7 +63,7 @@ impl ClassicHistogram {
         }
         let mut below = 0.0;
         let own = (0..).zip(buckets.iter().map(move |(_, n)| n - std::mem::replace(&mut below, *n)));
-        let (schema, sum, custom_values) = (CUSTOM_SCHEMA, self.sum, self.bounds.clone());
+        let (schema, sum, custom_values) = (CUSTOM_SCHEMA, self.sum.unwrap_or(0.0), self.bounds.clone());
         let h = if count < (1u64 << 53) as f64 && buckets.iter().all(|(_, n)| *n as i64 as f64 == *n) {
             let ((positive_spans, positive), count) =
                 (pack_buckets(own.map(|(i, n)| (i, n as i64))), count as u64);

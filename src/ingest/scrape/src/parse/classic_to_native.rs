@@ -1,7 +1,10 @@
 //! Collects the classic histograms of the text formats, for `convert_classic_histograms_to_nhcb`.
 //!
-//! This sink sits in front of another one. It collects the consecutive lines of one histogram and passes on one sample
-//! for them; everything else is passed on unchanged. It needs `TYPE histogram`. Bound: the lines of one histogram.
+//! This sink sits in front of another one. It collects the lines of one histogram and passes on one sample for them;
+//! everything else is passed on unchanged. It needs `TYPE histogram`. A histogram whose lines do not follow each other is
+//! kept until its family ends. Bound: the lines of one family.
+
+use std::collections::BTreeMap;
 
 use koios_model::METRIC_NAME;
 
@@ -98,20 +101,35 @@ pub(super) struct ClassicHistogramConverter<'s, S: SampleSink> {
     series: Vec<u8>,
     /// Has its type and timestamps.
     sample: ParsedSample<'static>,
+    /// Whether `collected` has been among `waiting`. It may then get further buckets, even if it seems complete.
+    has_waited: bool,
+    /// The histograms of this family whose lines are apart, by series and timestamp.
+    waiting: BTreeMap<(Vec<u8>, Option<i64>), (ClassicHistogram, ParsedSample<'static>)>,
 }
 
 impl<'s, S: SampleSink> ClassicHistogramConverter<'s, S> {
     pub(super) fn new(sink: &'s mut S, keep_classic: bool) -> Self {
-        let (lines, collected, series, sample) = Default::default();
-        Self { sink, keep_classic, lines, collected, series, sample }
+        let (lines, collected, series, sample, waiting) = Default::default();
+        Self { sink, keep_classic, lines, collected, series, sample, has_waited: false, waiting }
     }
 
-    /// Passes on the collected histogram.
-    pub(super) fn flush(&mut self) {
-        if !self.series.is_empty() {
+    /// Passes on the collected histogram, or lets it wait for further lines.
+    fn end_run(&mut self) {
+        if self.collected.is_complete() && !self.has_waited {
             self.collected.convert(ParsedSample { series: &self.series, ..self.sample }, self.sink);
             self.collected.clear();
             self.series.clear();
+        } else if !self.series.is_empty() {
+            let key = (std::mem::take(&mut self.series), self.sample.timestamp_ms);
+            self.waiting.insert(key, (std::mem::take(&mut self.collected), self.sample));
+        }
+    }
+
+    /// Passes on all histograms, at the end of a family.
+    pub(super) fn flush(&mut self) {
+        self.end_run();
+        for ((series, _), (mut histogram, sample)) in std::mem::take(&mut self.waiting) {
+            histogram.convert(ParsedSample { series: &series, ..sample }, self.sink);
         }
     }
 
@@ -119,14 +137,20 @@ impl<'s, S: SampleSink> ClassicHistogramConverter<'s, S> {
         let Some(line) = self.lines.read(sample.series) else { return false };
         let &ParsedSample { kind, timestamp_ms, start_ms, value, .. } = sample;
         if self.lines.series != self.series || timestamp_ms != self.sample.timestamp_ms {
-            self.flush();
+            self.end_run();
             self.series.clone_from(&self.lines.series);
             self.sample = ParsedSample { kind, timestamp_ms, start_ms, ..Default::default() };
+            let key = (!self.waiting.is_empty()).then(|| (self.series.clone(), timestamp_ms));
+            let earlier = key.and_then(|key| self.waiting.remove(&key));
+            self.has_waited = earlier.is_some();
+            if let Some(earlier) = earlier {
+                (self.collected, self.sample) = earlier;
+            }
         }
         match line {
             ClassicLine::Bucket(bound) => self.collected.buckets.push((bound, value)),
             ClassicLine::Count => self.collected.count = Some(value),
-            ClassicLine::Sum => self.collected.sum = value,
+            ClassicLine::Sum => self.collected.sum = Some(value),
         }
         self.collected.exemplars.extend_from_slice(sample.exemplars);
         true
@@ -216,6 +240,24 @@ h_bucket{b="\"",le="2",a="z"} 1
         let want = [r"{h,a=x,b=\} [1.0, 2.0, 3.0] 5", r"{h,a=y,b=\} [1.0] 1", r"{h,a=z,b=\} [2.0] 1"];
         assert_eq!(Vec::from_iter(native), want);
         assert_eq!(seen.classic.len(), 2, "the lines without one number as their bound");
+    }
+
+    #[test]
+    fn the_lines_of_a_family_may_be_sorted_by_name() {
+        let (sum, count) = (("sum", ""), ("count", ""));
+        let (last, first) = (("bucket", r#",le="+Inf""#), ("bucket", r#",le="1""#));
+        for order in [[sum, first, last, count], [sum, count, last, first], [last, first, count, sum]] {
+            let lines = order
+                .iter()
+                .flat_map(|(part, le)| ["x", "y"].map(|a| format!("h_{part}{{a=\"{a}\"{le}}} 3\n")));
+            let seen = convert(&format!("# TYPE h histogram\n{}# EOF\n", String::from_iter(lines)), false);
+            let is_whole = |h: &NativeHistogram| matches!(h, NativeHistogram::Int(h) if (h.count, h.sum, &h.custom_values[..]) == (3, 3.0, &[1.0]));
+            assert!(
+                seen.native.len() == 2 && seen.native.iter().all(|n| is_whole(&n.1)),
+                "{:?}",
+                seen.native
+            );
+        }
     }
 
     #[test]

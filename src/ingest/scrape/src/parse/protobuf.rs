@@ -222,7 +222,7 @@ impl<'a, S: SampleSink> Reader<'a, S> {
     fn convert(&mut self, content: &[u8]) -> Result<(), String> {
         self.read_parts(content)?;
         let (count, sum) = self.read_totals(content, 15)?;
-        (self.classic.count, self.classic.sum) = (Some(count), sum);
+        (self.classic.count, self.classic.sum) = (Some(count), Some(sum));
         self.write_series("", None);
         self.classic.convert(ParsedSample { series: &self.series, ..self.metric.sample }, self.sink);
         Ok(())

@@ -1,6 +1,9 @@
 //! Methods of Go's `time.Time` and `time.Duration`, which `toTime` and `toDuration` return.
 
-use chrono::{DateTime, Datelike, Days, FixedOffset, Local, NaiveDate, TimeDelta, Timelike};
+use chrono::{
+    DateTime, Datelike, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone,
+    Timelike, Utc,
+};
 use koios_model::format::float_g;
 
 use super::Parameter::{self, Duration, Int, Text};
@@ -14,7 +17,36 @@ const SECOND: i128 = 1_000_000_000;
 const SINCE_YEAR_ONE: i128 = 62_135_596_800 * SECOND;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Time(pub(super) DateTime<FixedOffset>);
+pub(crate) struct Time(pub(super) DateTime<FixedOffset>, Zone);
+
+/// The offset of the local zone changes with the time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Zone {
+    #[default]
+    Utc,
+    Local,
+}
+
+impl Zone {
+    fn of(value: &Value) -> Self {
+        if let Value::Time(time) = value { time.1 } else { Self::Utc }
+    }
+
+    fn offset_at(self, utc: &NaiveDateTime) -> FixedOffset {
+        if self == Self::Local { Local.offset_from_utc_datetime(utc) } else { Utc.fix() }
+    }
+
+    fn time(self, utc: Option<NaiveDateTime>) -> Result<Value> {
+        let utc = utc.filter(|t| t.year().abs() < 100_000).ok_or("time out of range")?;
+        Ok(Value::Time(Time(self.offset_at(&utc).from_utc_datetime(&utc), self)))
+    }
+
+    /// The moment at which the clocks show this time. Where they show it twice or never, Go chooses in the same way.
+    fn to_utc(self, shown: NaiveDateTime) -> Option<NaiveDateTime> {
+        let near = shown.checked_sub_offset(self.offset_at(&shown))?;
+        shown.checked_sub_offset(self.offset_at(&near))
+    }
+}
 
 impl Time {
     /// A time in UTC, cut to milliseconds.
@@ -30,7 +62,10 @@ impl Time {
             )
             .into());
         }
-        Ok(Self(DateTime::from_timestamp_nanos(nanoseconds as i64 / 1_000_000 * 1_000_000).fixed_offset()))
+        Ok(Self(
+            DateTime::from_timestamp_nanos(nanoseconds as i64 / 1_000_000 * 1_000_000).fixed_offset(),
+            Zone::Utc,
+        ))
     }
 }
 
@@ -38,9 +73,9 @@ pub(super) const STRING: Function = fixed("String", &[], |_, a| Ok(action_text(&
 
 pub(super) const TIME_METHODS: &[Function] = &[
     STRING,
-    fixed("Format", &[Text], |_, a| Ok(Time(time(&a[0])).format(a[1].text()).into())),
-    fixed("UTC", &[], |_, a| checked(Some(time(&a[0]).to_utc().fixed_offset()))),
-    fixed("Local", &[], |_, a| checked(Some(time(&a[0]).with_timezone(&Local).fixed_offset()))),
+    fixed("Format", &[Text], |_, a| Ok(Time(time(&a[0]), Zone::of(&a[0])).format(a[1].text()).into())),
+    fixed("UTC", &[], |_, a| Zone::Utc.time(Some(time(&a[0]).naive_utc()))),
+    fixed("Local", &[], |_, a| Zone::Local.time(Some(time(&a[0]).naive_utc()))),
     fixed("Location", &[], |_, a| {
         Ok(if time(&a[0]).offset().local_minus_utc() == 0 { "UTC" } else { "Local" }.into())
     }),
@@ -62,7 +97,8 @@ pub(super) const TIME_METHODS: &[Function] = &[
     fixed("IsZero", &[], |_, a| Ok(Value::Bool(nanoseconds(&a[0]) == -SINCE_YEAR_ONE))),
     fixed("Add", &[Duration], |_, a| add(&a[0], a[1].int().into())),
     fixed("AddDate", &[Int, Int, Int], |_, a| {
-        checked(add_date(time(&a[0]), a[1].int(), a[2].int(), a[3].int()))
+        let shown = add_date(time(&a[0]).naive_local(), a[1].int(), a[2].int(), a[3].int());
+        Zone::of(&a[0]).time(shown.and_then(|shown| Zone::of(&a[0]).to_utc(shown)))
     }),
     fixed("Sub", &[Parameter::Time], |_, a| duration(nanoseconds(&a[0]) - nanoseconds(&a[1]))),
     fixed("Before", &[Parameter::Time], |_, a| Ok(Value::Bool(time(&a[0]) < time(&a[1])))),
@@ -123,21 +159,13 @@ fn round(value: i128, unit: i128) -> i128 {
     (value + value.signum() * (unit / 2)) / unit * unit
 }
 
-fn checked(time: Option<DateTime<FixedOffset>>) -> Result<Value> {
-    Ok(Value::Time(Time(time.filter(|t| t.year().abs() < 100_000).ok_or("time out of range")?)))
-}
-
 fn add(value: &Value, nanoseconds: i128) -> Result<Value> {
-    checked(time(value).checked_add_signed(TimeDelta::nanoseconds(nanoseconds as i64)))
+    Zone::of(value)
+        .time(time(value).naive_utc().checked_add_signed(TimeDelta::nanoseconds(nanoseconds as i64)))
 }
 
 /// Days that a month does not have carry over to the next one.
-fn add_date(
-    time: DateTime<FixedOffset>,
-    years: i64,
-    months: i64,
-    days: i64,
-) -> Option<DateTime<FixedOffset>> {
+fn add_date(time: NaiveDateTime, years: i64, months: i64, days: i64) -> Option<NaiveDateTime> {
     let month =
         (i128::from(time.year()) + i128::from(years)) * 12 + i128::from(time.month0()) + i128::from(months);
     let first =
@@ -145,5 +173,5 @@ fn add_date(
     let date = first
         .checked_add_days(Days::new(time.day0().into()))?
         .checked_add_signed(TimeDelta::try_days(days)?)?;
-    time.checked_add_signed(date - time.date_naive())
+    Some(date.and_time(time.time()))
 }

@@ -19,6 +19,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest, body: web:
         encoding: text(header::CONTENT_ENCODING.as_str()),
         length: text(header::CONTENT_LENGTH.as_str()).parse().ok(),
         is_grpc: false,
+        is_for_mimir: request.path() == OTHER_PATHS[1],
     };
     let outcome = match state.otlp.clone() {
         None => Err(OtlpError::Off),

@@ -4,6 +4,8 @@
 //! Formats: Prometheus documentation, "Exposition formats"; the OpenMetrics specification, 1.0.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_model::format::{escape_label_value, float_g, float_om};
@@ -14,7 +16,7 @@ use super::exposition_format::{ExpositionOptions, Format};
 use super::exposition_protobuf::{metric_type, write_family};
 
 /// The escaped name of a label, and its value.
-pub(super) type LabelPair<'a> = (Cow<'a, str>, &'a str);
+pub(super) type LabelPair<'a> = (&'a str, &'a str);
 
 /// One sample of one series.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +42,7 @@ impl Exposition {
     /// Creates a writer. Series get the `external` labels that they do not have, and an empty `instance`
     /// if they have none, so that the Prometheus that scrapes the text does not add its own.
     pub fn new(form: ExpositionOptions, external: &Labels) -> Self {
+        let external = &escaped(form, external).unwrap_or_else(|| external.clone());
         let mut added: Vec<(String, String)> =
             external.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
         if external.get("instance").is_none() {
@@ -59,14 +62,14 @@ impl Exposition {
             let has_form = is_protobuf || p.histogram.as_ref().is_none_or(|h| h.uses_custom_buckets());
             has_form && !p.labels.metric_name().is_empty()
         });
+        self.escape(&mut points);
         points.sort_by(|a, b| family_of(a).cmp(&family_of(b)));
         for family in points.chunk_by(|a, b| family_of(a) == family_of(b)) {
             let (name, kind) = family_of(&family[0]);
-            let name = self.form.escape(name, true);
             if is_protobuf {
-                write_family(&mut out, &name, kind, family.iter().map(|p| (self.labels(p).collect(), p)))
+                write_family(&mut out, name, kind, family.iter().map(|p| (self.labels(p).collect(), p)))
             } else {
-                self.text_family(&mut out, &name, family)
+                self.text_family(&mut out, name, family)
             }
         }
         if self.form.format == Format::OpenMetrics {
@@ -75,11 +78,24 @@ impl Exposition {
         out
     }
 
+    /// Of series that become equal, as an old and a new name of one metric do, the newest sample stays.
+    fn escape(&self, points: &mut Vec<ExposedSample>) {
+        let mut has_changed = false;
+        for point in points.iter_mut() {
+            if let Some(labels) = escaped(self.form, &point.labels) {
+                (point.labels, has_changed) = (labels, true);
+            }
+        }
+        if has_changed {
+            points.sort_by(|a, b| (&a.labels, Reverse(a.t)).cmp(&(&b.labels, Reverse(b.t))));
+            points.dedup_by(|a, b| a.labels == b.labels);
+        }
+    }
+
     fn labels<'a>(&'a self, point: &'a ExposedSample) -> impl Iterator<Item = LabelPair<'a>> {
         let own = point.labels.iter().filter(|(n, _)| *n != METRIC_NAME);
         let added = self.added.iter().map(|(n, v)| (n.as_str(), v.as_str()));
-        let all = own.chain(added.filter(|(n, _)| point.labels.get(n).is_none()));
-        all.map(|(n, v)| (self.form.escape(n, false), v))
+        own.chain(added.filter(|(n, _)| point.labels.get(n).is_none()))
     }
 
     fn text_family(&self, out: &mut Vec<u8>, name: &str, family: &[ExposedSample]) {
@@ -118,8 +134,8 @@ impl Exposition {
             out.push(b',');
         }
         let bound = bound.map(number);
-        for (name, value) in self.labels(point).chain(bound.as_deref().map(|le| ("le".into(), le))) {
-            push_text(out, &name, !is_legacy_label_name(&name));
+        for (name, value) in self.labels(point).chain(bound.as_deref().map(|le| ("le", le))) {
+            push_text(out, name, !is_legacy_label_name(name));
             out.push(b'=');
             push_text(out, value, true);
             out.push(b',');
@@ -127,6 +143,26 @@ impl Exposition {
         out.pop_if(|last| *last == b',');
         ["} ", &number(v), " ", &t, "\n"].iter().for_each(|text| out.extend(text.as_bytes()));
     }
+}
+
+/// The labels with the names that the client takes; `None` if they stay. The different values of labels that get one name
+/// are joined by `;`, as in the translation of OTLP.
+fn escaped(form: ExpositionOptions, labels: &Labels) -> Option<Labels> {
+    let pairs = || {
+        labels.iter().map(|(name, value)| match name {
+            METRIC_NAME => (name.into(), form.escape(value, true)),
+            _ => (form.escape(name, false), value.into()),
+        })
+    };
+    pairs().find(|pair| !matches!(pair, (Cow::Borrowed(_), Cow::Borrowed(_))))?;
+    let mut joined: BTreeMap<Cow<'_, str>, Cow<'_, str>> = BTreeMap::new();
+    for (name, value) in pairs() {
+        let kept = joined.entry(name).or_insert_with(|| value.clone());
+        if *kept != value {
+            *kept = format!("{kept};{value}").into();
+        }
+    }
+    Some(Labels::from_pairs(joined.iter().map(|(name, value)| (&**name, &**value))))
 }
 
 /// The classic buckets of a histogram with custom bounds: upper bound and cumulative count, `+Inf` last.
@@ -201,6 +237,18 @@ mod tests {
         assert_eq!(text("text/plain", &[], points()), old);
         let new = "# TYPE \"a.b\u{e9}:c\" untyped\n{\"a.b\u{e9}:c\",instance=\"i\",\"x.y\"=\"1\"} 1 1\n";
         assert_eq!(text("text/plain;version=1.0.0;escaping=allow-utf-8", &[], points()), new);
+    }
+
+    #[test]
+    fn names_that_become_equal_are_written_once() {
+        let points = vec![
+            point(&[("__name__", "a.b"), ("x.y", "1")], 2, 2.0),
+            point(&[("__name__", "a_b"), ("x_y", "1")], 1, 1.0),
+            point(&[("__name__", "a_b"), ("x.y", "2"), ("x_y", "3")], 1, 3.0),
+        ];
+        let want =
+            "# TYPE a_b untyped\na_b{x_y=\"1\",instance=\"i\"} 2 2\na_b{x_y=\"2;3\",instance=\"i\"} 3 1\n";
+        assert_eq!(text("text/plain", &[("instance", "i"), ("x-y", "external")], points), want);
     }
 
     #[test]

@@ -28,10 +28,6 @@ pub const BODY_BYTES_MAX: usize = 10 << 20;
 /// Maximum number of key-value pairs.
 pub const PAIRS_MAX: usize = 4096;
 
-/// Minimum and maximum time of Prometheus as text.
-const MIN_TIME: &str = "-292273086-05-16T16:47:06Z";
-const MAX_TIME: &str = "292277025-08-18T07:12:54.999999999Z";
-
 /// The parameters whose values are selectors.
 const SELECTOR_PARAMETERS: [&str; 2] = ["match[]", "storeMatch[]"];
 
@@ -115,7 +111,7 @@ impl Params {
     pub fn time(&self, name: &str, default: Option<i64>) -> Result<i64, ApiError> {
         let text = self.first(name);
         let why = || format!("cannot parse {} to a valid timestamp", go_quote(text.unwrap_or("")));
-        text.map_or(default, read_time).ok_or_else(|| invalid(name, &why()))
+        text.map_or(default, parse_time).ok_or_else(|| invalid(name, &why()))
     }
 
     /// A time in milliseconds that may be left out. Prometheus has a different error message for these.
@@ -125,7 +121,7 @@ impl Params {
     pub fn metadata_time(&self, name: &str, default: i64) -> Result<i64, ApiError> {
         let Some(text) = self.first(name) else { return Ok(default) };
         let why = || format!("cannot parse {} to a valid timestamp", go_quote(text));
-        read_time(text).ok_or_else(|| invalid(name, &format!("invalid time value for '{name}': {}", why())))
+        parse_time(text).ok_or_else(|| invalid(name, &format!("invalid time value for '{name}': {}", why())))
     }
 
     /// A duration in milliseconds, given as float seconds or as a Prometheus duration.
@@ -262,14 +258,6 @@ pub(crate) fn with_non_empty_matcher(selector: &str, present: &str) -> Option<St
     }
     let widened = selector.replacen('{', &format!("{{{present}!=\"\","), 1);
     (!koios_promql::parse_selector(&widened).is_ok_and(|matchers| matchers.len() == 1)).then_some(widened)
-}
-
-fn read_time(text: &str) -> Option<i64> {
-    match text {
-        MIN_TIME => Some(i64::MIN / 1_000_000),
-        MAX_TIME => Some(i64::MAX / 1_000_000),
-        text => parse_time(text),
-    }
 }
 
 pub(crate) fn read_duration(text: &str) -> Option<i64> {
@@ -528,6 +516,6 @@ mod tests {
         assert!(decode_pairs(b"a=%ff", &mut pairs).is_err());
         assert_eq!(read_duration("1.5"), Some(1500));
         assert_eq!(read_duration("1m"), Some(60_000));
-        assert_eq!(read_time("1445412749123"), Some(1_445_412_749_123_000), "13 digits of seconds are fine");
+        assert_eq!(parse_time("1445412749123"), Some(1_445_412_749_123_000), "13 digits of seconds are fine");
     }
 }

@@ -1,4 +1,5 @@
 //! URLs that Prometheus takes and actix does not: with `"`, `<`, `>` or letters beyond ASCII, and of more than 64 KiB.
+//! The same goes for a POST without a body as nginx passes it on.
 //!
 //! actix refuses them before any handler runs and has no option for that. So `RawUrlStream` changes the first line of
 //! each request on its way from the socket (`rewriter`). A long query string is set aside and replaced by a number, by

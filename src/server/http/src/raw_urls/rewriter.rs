@@ -1,7 +1,7 @@
 //! Finds the request lines in the bytes of an HTTP/1 connection (RFC 9112) and percent-encodes their URLs.
 //!
-//! Invariant: headers and bodies pass unchanged, and no line end is added or removed, so the server alone decides where
-//! a request ends and whether it is valid. After anything unexpected, all bytes pass unchanged.
+//! Invariant: headers and bodies pass unchanged, so the server alone decides where a request ends and whether it is valid.
+//! Only a POST of HTTP/1.0 that announces no body gets `Content-Length: 0`. After anything unexpected, all bytes pass unchanged.
 //! Bounds per connection: one line of `LINE_MAX` bytes, and `WAITING_MAX` long query strings.
 
 use std::cell::RefCell;
@@ -51,6 +51,8 @@ pub(super) struct Rewriter {
     /// Bytes that pass unchanged before the next line.
     body_left: u64,
     line: Vec<u8>,
+    /// The request is a POST of HTTP/1.0 without a length so far. Its header lines are held back until they are complete.
+    lacks_length: bool,
 }
 
 impl Rewriter {
@@ -80,7 +82,7 @@ impl Rewriter {
 
     fn read_line_part(&mut self, part: &[u8], out: &mut Vec<u8>) {
         if self.expected != Expected::RequestLine {
-            out.extend_from_slice(part);
+            out.extend_from_slice(if self.lacks_length { &[] } else { part });
         } else if part.iter().any(|b| b.is_ascii_control() && !b"\r\n".contains(b)) {
             // Not HTTP; often a TLS handshake, which waits for an answer without a line end.
             out.append(&mut self.line);
@@ -103,8 +105,15 @@ impl Rewriter {
         let is_blank = matches!(line, b"\r\n" | b"\n");
         let number =
             |text: &[u8], radix| u64::from_str_radix(str::from_utf8(text.trim_ascii()).ok()?, radix).ok();
+        if self.lacks_length {
+            let name = line.split(|b| *b == b':').next().unwrap_or_default().to_ascii_lowercase();
+            self.lacks_length = !is_blank && !matches!(&name[..], b"content-length" | b"transfer-encoding");
+            out.extend_from_slice(if is_blank { b"Content-Length: 0\r\n" } else { b"" });
+            out.extend_from_slice(line);
+        }
         Some(match self.expected {
             Expected::RequestLine => {
+                self.lacks_length = line.starts_with(b"POST ") && line.trim_ascii().ends_with(b" HTTP/1.0");
                 self.write_request_line(line, out);
                 if is_blank { Expected::RequestLine } else { FIRST_HEADER }
             }
@@ -190,6 +199,20 @@ mod tests {
             )
         };
         let (sent, want) = (requests("/ü?q=\"a\">1%20#"), requests("/%C3%BC?q=%22a%22%3E1%20%23"));
+        for size in 1..=sent.len() {
+            let mut rewriter = Rewriter::default();
+            let got = sent.as_bytes().chunks(size).flat_map(|part| rewriter.rewrite(part)).collect();
+            assert_eq!(String::from_utf8(got).unwrap(), want, "{size}");
+        }
+    }
+
+    #[test]
+    fn a_post_of_http_1_0_without_a_body_gets_its_length() {
+        let with_body = "POST / HTTP/1.0\r\nHost: a\r\ncontent-length: 2\r\nX: y\r\n\r\n\r\n";
+        let requests = |added| {
+            format!("{with_body}POST /-/reload HTTP/1.0\r\nHost: a\r\n{added}\r\nGET / HTTP/1.0\r\n\r\n")
+        };
+        let (sent, want) = (requests(""), requests("Content-Length: 0\r\n"));
         for size in 1..=sent.len() {
             let mut rewriter = Rewriter::default();
             let got = sent.as_bytes().chunks(size).flat_map(|part| rewriter.rewrite(part)).collect();

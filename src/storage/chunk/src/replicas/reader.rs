@@ -85,8 +85,8 @@ impl<'a> ReplicaReader<'a> {
             self.read_sorted(producers, &is_up, options, (mint, maxt), out)?;
         }
         if options.aggregate == COUNTER && (is_foreign || options.resolution_ms >= FIVE_MINUTES) {
-            // Raw samples of Koios become totals too, in a range that reaches a downsampled block.
-            self.buffers.depends_on_range |= !is_foreign && !equals_totals(None, out);
+            // Raw samples become totals too, in a range that reaches a downsampled block or another replica.
+            self.buffers.depends_on_range |= !equals_totals(None, out);
             let delay_ms = out.times.first().unwrap_or(&maxt).saturating_sub(mint);
             self.counter_delay_ms = self.counter_delay_ms.max(delay_ms).max(1);
         }
@@ -153,7 +153,7 @@ impl<'a> ReplicaReader<'a> {
         buffers.waiting.clear();
         buffers.depends_on_range |= has_starts || resolution > options.resolution_ms;
         if producers.are_foreign && resolution <= options.resolution_ms {
-            buffers.read_foreign(all, producers.has_live, options)?;
+            buffers.read_foreign(all, producers.has_live || !producers.need_choice, options)?;
         } else if resolution > 0 {
             buffers.add_united(all, producers.need_choice, is_up, options.aggregate)?;
             buffers.depends_on_range |=
@@ -228,16 +228,16 @@ impl<'a> Buffers<'a> {
     fn read_foreign(
         &mut self,
         all: &[ReplicaChunk<'a>],
-        has_live: bool,
+        may_be_alone: bool,
         options: &ReadOptions,
     ) -> Result<(), ChunkError> {
         for observer in all.chunk_by(|a, b| is_one_observer(a.0, b.0)) {
             self.add_united(observer, false, &|| false, options.aggregate)?;
         }
         overlap::sort(&mut self.waiting);
-        // A single Prometheus that answers itself is read as it would read its data: with the resets of counters.
+        // A single Prometheus is read as it would read its data: with the resets of counters.
         let mut follows = overlap::follows();
-        let is_alone = has_live && self.waiting.iter().all(|chunk| is_raw(chunk) && follows(chunk));
+        let is_alone = may_be_alone && self.waiting.iter().all(|chunk| is_raw(chunk) && follows(chunk));
         let aggregate = if is_alone { ChunkAggregate::Average } else { options.aggregate };
         let of_lane = ReadOptions { aggregate, ..ReadOptions::default() };
         self.observers.clear();
@@ -314,7 +314,7 @@ impl<'a> Buffers<'a> {
 #[inline]
 fn is_read_as_stored(replica: Replica, chunk: &Chunk, options: &ReadOptions) -> bool {
     if replica.slot.is_foreign() {
-        chunk.encoding == Encoding::Xor && options.aggregate != COUNTER && options.resolution_ms >= 0
+        chunk.encoding == Encoding::Xor && options.resolution_ms >= 0
     } else {
         is_raw(chunk)
     }

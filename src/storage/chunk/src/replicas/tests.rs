@@ -120,9 +120,9 @@ fn aggregates_are_read_beside_raw_chunks() {
 }
 
 #[test]
-fn counters_lose_their_resets_and_no_number_is_no_sample() {
+fn counters_of_replicas_lose_their_resets_and_no_number_is_no_sample() {
     let chunks = raw(&[(1, 5.0), (2, 7.0), (3, f64::NAN), (4, 2.0), (5, 3.0)], 2);
-    let got = read(&series([(0, FOREIGN, chunks)]), &of(Aggregate::Counter));
+    let got = read(&series([(0, FOREIGN, chunks.clone()), (1, FOREIGN, chunks)]), &of(Aggregate::Counter));
     assert_eq!(got, [(1, 5.0), (2, 7.0), (4, 9.0), (5, 10.0)]);
 }
 
@@ -168,6 +168,7 @@ fn one_prometheus_is_read_as_it_would_read_itself() {
     // A Prometheus cuts its first and last chunk to the requested range.
     assert_eq!(with_block(raw(&whole[30..], 90)), whole, "its resets stay");
     assert_eq!(with_block(raw(&whole[30..100], 120)), whole[..120]);
+    assert_eq!(read(&series([(0, FOREIGN, raw(&whole, 120))]), &rate), whole, "also from blocks alone");
     let later: Samples = whole.iter().map(|(t, v)| (t + 300, *v)).collect();
     let both = with_block(raw(&later, 120));
     assert!(both.len() <= 240 && both.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1), "two replicas: {both:?}");

@@ -59,7 +59,7 @@ fn foreign_model(copies: &[(Replica, Vec<Chunk>)], options: &ReadOptions) -> Sam
     overlap::sort(&mut chunks);
     let (mut runs, mut out) = (Runs::default(), SampleColumns::default());
     for lane in overlap::lanes(chunks) {
-        let samples = if options.is_counter {
+        let samples = if options.is_counter && copies.len() > 1 {
             CounterTotals::of(&lane).unwrap().samples
         } else {
             decoded(lane.into_iter())
