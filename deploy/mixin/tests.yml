@@ -66,6 +66,18 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosDiskFillingUp",job="koios"}', value: 1}]
 
+  - name: KoiosSeriesBudgetNearlyUsed
+    interval: 1m
+    input_series:
+      - {series: 'koios_series_budget_used{job="koios",instance="a"}', values: 50x29 85x59 50x240}
+      - {series: 'koios_series_budget_max{job="koios",instance="a"}', values: 100x330}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosSeriesBudgetNearlyUsed",job="koios"}', value: 1}]
+
   - name: KoiosNodeRestarting
     interval: 1m
     input_series:

@@ -83,7 +83,8 @@ class Mixin(unittest.TestCase):
             assert not wanted, wanted
             return True
 
-        with start_node(9190, {"koios": {"backup": {"directory": "backups"}}}, bucket):
+        budgets = {"series_budgets": [{"selector": "other", "series": 1}]}
+        with start_node(9190, {"koios": {"backup": {"directory": "backups"}, "storage": budgets}}, bucket):
             # An endpoint that does not listen yet counts as down until its next check, which an alert would show.
             until("the endpoint", lambda: request("http://127.0.0.1:9190/-/ready"))
             with start_node(9090, config, "--endpoint=127.0.0.1:9191", "--rules.own-cluster"):

@@ -10,5 +10,6 @@ import "./audit.js";
 import "./layout.js";
 import "./tenants.js";
 import "./sites.js";
+import "./trust.js";
 import "./cluster.js";
 import "./failures.js";

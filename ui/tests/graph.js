@@ -95,7 +95,7 @@ scenario("zooming, comparing and sharing", async ({ page, open, click, role, row
   const [download] = await Promise.all([page.waitForEvent("download"), click("Download CSV", "menuitem")]);
   assert.match(
     fs.readFileSync(await download.path(), "utf8"),
-    /^series,time,value\n"{service=""cart""}",\S+Z,[\d.]+\n/,
+    /^series,time,value,period\n"{service=""cart""}",\S+Z,[\d.]+,selected\n/,
   );
   await page.getByText("Where this answer came from").click();
   await role("table", "Sources").waitFor();

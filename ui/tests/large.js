@@ -125,6 +125,12 @@ large("rules that fail or match no series come first", async ({ page, open, clic
   await hasCount(page.locator("main h2"), 1);
   await sees("found duplicate series");
 
+  await open("rules?search=RightLabel");
+  await sees(/^ *ok$/);
+  await open("rules?search=LongRange");
+  await page.waitForLoadState("networkidle");
+  await sees("not checked");
+
   await page.route(/label\/__name__\/values/, (route) =>
     route.fulfill({ json: { status: "success", data: [], warnings: ["a node is down"] } }),
   );
@@ -137,7 +143,7 @@ scenario(
   "large: rules that read another server are not checked for series",
   async ({ page, open, sees }) => {
     await open("rules?search=RightLabel");
-    await sees(/^ *ok$/);
+    await sees("not checked");
     await page.waitForLoadState("networkidle");
     assert.doesNotMatch(await page.locator("main").innerText(), /no series/);
   },

@@ -59,6 +59,8 @@ scenario("silencing an alert", async ({ open, click, enter, sees, role, inspect 
   const alert = await until(async () =>
     (await fromAlertmanager("alerts")).find(({ status }) => status.silencedBy.includes(silence.id)),
   );
+  await open("alerts?search=silenced");
+  await sees("1 silenced");
   await open(alert.generatorURL.split("/").pop());
   await sees("(2 KiB) 2048");
 });
@@ -179,8 +181,12 @@ scenario(
     await click("Preview");
     assert.equal(await count(), 1);
     await click("Delete 1 series");
-    await sees("The samples are deleted.");
+    await sees(`koios cluster undo --url=${archive.url}`);
     assert.equal(await count(), 0);
+    await click("Clean tombstones");
+    await sees("no deletion can be undone");
+    await click("Remove them for good");
+    await sees("The tombstones are cleaned.");
   },
   { node: archive },
 );

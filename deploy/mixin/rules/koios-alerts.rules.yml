@@ -143,6 +143,14 @@ groups:
           summary: A Koios node is near its maximum of series.
           description: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of max_head_series.'
           runbook: docs/operate/runbooks/KoiosSeriesNearLimit.md
+      - alert: KoiosSeriesBudgetNearlyUsed
+        expr: koios_series_budget_used / koios_series_budget_max > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A selector is near its budget of series.
+          description: '{{ $labels.selector }} has {{ $value | humanizePercentage }} of its budget on {{ $labels.instance }}.'
+          runbook: docs/operate/runbooks/KoiosSeriesBudgetNearlyUsed.md
       - alert: KoiosSeriesRefused
         expr: increase(koios_head_series_limit_refused_samples_total[5m]) > 0
         for: 5m

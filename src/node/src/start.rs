@@ -375,7 +375,7 @@ impl RunningNode {
     ) -> Result<DrainContext, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
         components.blocks.import_prometheus(settings).await?;
-        components.ingest.limit_metrics(settings, gossip);
+        components.ingest.apply_budgets(&components.blocks.storage, gossip);
         components.ingest.open_shards(settings, &components.blocks.storage, &components.cluster).await?;
         components
             .blocks

@@ -6,7 +6,7 @@ export type Params = Record<string, string | number | string[] | undefined>;
 export type Answer<T> = { data: T; warnings?: string[]; infos?: string[] };
 
 export class ApiError extends Error {
-  /** `type` is the `errorType` of the API, or "starting" or "network". */
+  /** `type` is the `errorType` of the API, or "starting", "network" or "login". */
   constructor(
     message: string,
     readonly type: string,
@@ -29,14 +29,28 @@ export function href(path: string, params: Params): string {
 /** An absolute URL without the user and password of the page's address, which `fetch` refuses. */
 export const apiUrl = (path: string) => new URL(`api/v1/${path}`, location.origin + location.pathname).href;
 
-export async function request<T>(path: string, init: RequestInit = {}): Promise<Answer<T>> {
+/** Routes that read series or wait for all nodes. The node has its own timeout for them, which is 2 minutes by default. */
+const SLOW = /^(query|series|label|backtest|admin\/|cluster\/(costs|unused-metrics|retention-preview))/;
+const SLOW_TIMEOUT_MS = 600_000;
+const TIMEOUT_MS = 30_000;
+
+export type Init = RequestInit & { timeoutMs?: number };
+
+export async function request<T>(path: string, init: Init = {}): Promise<Answer<T>> {
+  const timeoutMs = init.timeoutMs ?? (SLOW.test(path) ? SLOW_TIMEOUT_MS : TIMEOUT_MS);
+  const timeout = AbortSignal.timeout(timeoutMs);
   let response, text, body;
   try {
-    response = await fetch(apiUrl(path), init);
+    response = await fetch(apiUrl(path), { ...init, signal: AbortSignal.any([timeout, init.signal ?? timeout]) });
     text = await response.text();
   } catch {
-    throw new ApiError(`No answer from ${location.host}. Check that the node runs, or open another node.`, "network");
+    const within = timeout.aborted ? ` within ${timeoutMs / 1000} s` : "";
+    throw new ApiError(
+      `No answer from ${location.host}${within}. Check that the node runs, or open another node.`,
+      "network",
+    );
   }
+  if (response.status === 401) throw new ApiError("Your login has ended. Reload the page to log in again.", "login");
   if (response.status === 204) return { data: undefined as T };
   if (response.headers.has("X-Prometheus-Stopping")) {
     throw new ApiError("The node is not ready. This page continues when it is.", "starting");
@@ -44,7 +58,7 @@ export async function request<T>(path: string, init: RequestInit = {}): Promise<
   try {
     body = JSON.parse(text);
   } catch {
-    if ([401, 403].includes(response.status)) throw new ApiError(`Access is denied: ${text.slice(0, 300)}`, "denied");
+    if (response.status === 403) throw new ApiError(`Access is denied: ${text.slice(0, 300)}`, "denied");
     const message = `/api/v1/${path.split("?")[0]} answered with status ${response.status} and without JSON`;
     throw new ApiError(`${message}. If there is a proxy before the node, check it or log in again.`, "network");
   }
@@ -55,7 +69,7 @@ export async function request<T>(path: string, init: RequestInit = {}): Promise<
 /** Proxies commonly refuse URLs over 8 kB, and read-only ones refuse POST. So only long requests use it. */
 const URL_LENGTH_MAX = 4000;
 
-export function get<T>(path: string, params: Params = {}, init: RequestInit = {}): Promise<Answer<T>> {
+export function get<T>(path: string, params: Params = {}, init: Init = {}): Promise<Answer<T>> {
   const url = href(path, params);
   return url.length <= URL_LENGTH_MAX
     ? request(url, init)

@@ -3,25 +3,29 @@
 import { useEffect, useRef, useState } from "react";
 import { ApiError, get, type Params } from "./client";
 
-/** `round` counts the calls of `reload`. */
+/** `round` counts the calls of `reload`. `isLate`: `value` is that of an earlier request, and the new one takes long. */
 export type Load<T> = {
   round: number;
   value?: T;
   error?: ApiError;
   loading: boolean;
+  isLate?: boolean;
   reload: () => void;
   cancel: () => void;
 };
 
 export const REFRESH_MS = 10_000;
 const RETRY_MS = 1000;
+const LATE_MS = 1000;
 
 /**
  * Runs `load` whenever `key` changes, unless it is null. The last value stays until the next one arrives, and also if
  * a refresh fails. Refreshes pause while the tab is hidden.
  */
 export function useLoad<T>(key: unknown, load: (init: RequestInit) => Promise<T>, refreshMs = 0): Load<T> {
-  const [state, setState] = useState<Pick<Load<T>, "value" | "error" | "loading">>({ loading: key !== null });
+  const [state, setState] = useState<Pick<Load<T>, "value" | "error" | "loading" | "isLate">>({
+    loading: key !== null,
+  });
   const [round, setRound] = useState(0);
   const stop = useRef(() => {});
   useEffect(() => {
@@ -43,8 +47,10 @@ export function useLoad<T>(key: unknown, load: (init: RequestInit) => Promise<T>
       schedule(error?.type === "starting" ? RETRY_MS : refreshMs);
     };
     setState((old) => ({ value: old.value, loading: true }));
+    const late = setTimeout(() => setState((old) => (old.loading ? { ...old, isLate: true } : old)), LATE_MS);
     run();
     stop.current = () => {
+      clearTimeout(late);
       controller.abort();
       clearTimeout(timer);
     };

@@ -64,17 +64,34 @@ export function Empty({ title, example, children }: { title: string; example?: s
 
 export const NO_MATCH = <Empty title="Nothing matches the filter">Shorten or clear it to see more.</Empty>;
 
-export function Loaded<T>({ from, children }: { from: Load<Answer<T>>; children: (data: T) => ReactNode }) {
-  const { value, error, loading } = from;
+type Progress = { from: Load<unknown>; label: string; failure: ReactNode };
+
+/** What all loaded data has above it: the failure, the progress, and a mark if it is not the answer to the last request. */
+export function LoadState({ from: { value, error, loading, isLate }, label, failure }: Progress) {
   return (
     <>
-      {error && (
-        <Notice tone={error.type === "starting" ? "neutral" : "bad"} title={value && "The data below is out of date"}>
-          {error.message}
-          <Button onClick={from.reload}>Try again</Button>
+      {failure}
+      {loading && <div className="progress" role="progressbar" aria-label={label} />}
+      {value !== undefined && (error || isLate) && (
+        <Notice tone="warn" title="The data below is out of date">
+          {error ? "It is the last that has arrived." : "It belongs to the previous request."}
         </Notice>
       )}
-      {loading && <div className="progress" role="progressbar" aria-label="Loading" />}
+    </>
+  );
+}
+
+export function Loaded<T>({ from, children }: { from: Load<Answer<T>>; children: (data: T) => ReactNode }) {
+  const { value, error } = from;
+  const failure = error && (
+    <Notice tone={error.type === "starting" ? "neutral" : "bad"}>
+      {error.message}
+      <Button onClick={from.reload}>Try again</Button>
+    </Notice>
+  );
+  return (
+    <>
+      <LoadState from={from} label="Loading" failure={failure} />
       {value && <PageNotes {...value} />}
       {value && children(value.data)}
     </>

@@ -26,3 +26,6 @@ export function toCsv(rows: (string | number)[][]): string {
     /[",\r\n]/.test(`${value}`) ? `"${`${value}`.replaceAll('"', '""')}"` : value;
   return rows.map((row) => `${row.map(field).join(",")}\n`).join("");
 }
+
+/** A user's text for CSV. A spreadsheet would run one that begins like a formula. */
+export const csvText = (text: string) => text.replace(/^[=+\-@\t\r]/, "'$&");

@@ -105,7 +105,7 @@ export function MetricExplorer({
       <DataTable
         label="Metrics"
         size={20}
-        rows={all.filter((name) => matches({}, `${name} ${about(name)?.help ?? ""}`))}
+        rows={all.filter((name) => matches({}, `${name} ${about(name)?.type ?? ""} ${about(name)?.help ?? ""}`))}
         columns={[
           {
             title: "Metric",

@@ -2,7 +2,7 @@
 
 import { Button, Tabs } from "@mantine/core";
 import type { Load } from "../api/useLoad";
-import { Empty, Notes } from "../components/feedback";
+import { Empty, LoadState, Notes } from "../components/feedback";
 import { plural } from "../lib/units";
 import { Controls } from "./Controls";
 import { ExplainView } from "./explain/ExplainView";
@@ -40,8 +40,11 @@ function Answer({ load, result, ...props }: PanelProps & { load: Load<Result>; r
   return (
     <>
       {(panel.tree || panel.tab === "explain") && <ExplainView key={`${load.round} ${panel.expr}`} panel={panel} />}
-      {load.loading && <div className="progress" role="progressbar" aria-label="Running" />}
-      {load.error && <QueryError expr={panel.expr} error={load.error} />}
+      <LoadState
+        from={{ ...load, value: result }}
+        label="Running"
+        failure={load.error && <QueryError expr={panel.expr} error={load.error} />}
+      />
       {result && <Notes {...result} />}
       {result &&
         (result.series.length || result.earlier.length ? (

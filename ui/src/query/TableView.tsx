@@ -110,7 +110,7 @@ export function TableView({ panel, change, result }: PanelProps & { result: Resu
   const filter = useDeferredValue(panel.filter);
   const rows = useMemo(() => {
     const matches = parseFilter(filter);
-    return all.filter((row) => matches(row.labels));
+    return all.filter((row) => matches(row.labels, `${row.now?.value?.[1] ?? ""} ${row.earlier?.value?.[1] ?? ""}`));
   }, [all, filter]);
   const unit = panel.unit ?? guessUnit(result.panel.expr);
   const valueColumn = (title: string, of: "now" | "earlier"): Column<Row> => ({

@@ -3,7 +3,8 @@
 
 import { Button } from "@mantine/core";
 import { useMemo, useState } from "react";
-import { REFRESH_MS, useApi } from "../api/useLoad";
+import { get } from "../api/client";
+import { REFRESH_MS, useApi, useLoad } from "../api/useLoad";
 import { Empty, Notice } from "../components/feedback";
 import { Icon, IconButton } from "../components/Icon";
 import { Dialog } from "../components/layout";
@@ -16,6 +17,9 @@ import { SettingsDialog } from "./SettingsDialog";
 export const TITLE = document.title;
 const TONES = { green: "good", amber: "warn", red: "bad" } as const;
 const CLOCK_DIFFERENCE_MAX = 30;
+/** The node answers this route from its memory. */
+const HEALTH_TIMEOUT_MS = 5000;
+const FAILURES: Record<string, string> = { network: "no answer", login: "no answer: log in again" };
 
 export type Cluster = {
   cluster: string;
@@ -42,8 +46,14 @@ function ReplayProgress() {
 export function Header({ isMenuOpen, onMenu }: { isMenuOpen: boolean; onMenu: () => void }) {
   const [dialog, setDialog] = useState("");
   const zone = useZone();
-  const status = useApi<Cluster>("cluster", {}, REFRESH_MS);
-  const cluster = status.value?.data;
+  const status = useLoad(
+    [],
+    (init) => get<Cluster>("cluster", {}, { ...init, timeoutMs: HEALTH_TIMEOUT_MS }),
+    REFRESH_MS,
+  );
+  // A tenant may not ask for the health, and gets no badge.
+  const failure = status.error && (FAILURES[status.error.type] ?? (status.value && "no answer"));
+  const cluster = status.error ? undefined : status.value?.data;
   const ofNode = useApi<Notification[]>("notifications", {}, REFRESH_MS).value?.data ?? [];
   const notifications = ofNode.concat(
     cluster?.health.issues.map(({ cause, advice }) => ({ text: `${cause}: ${advice}` })) ?? [],
@@ -61,8 +71,10 @@ export function Header({ isMenuOpen, onMenu }: { isMenuOpen: boolean; onMenu: ()
           <span>{TITLE}</span>
         </a>
         <span className="grow health" aria-live="polite">
-          {status.error?.type === "network" ? (
-            <Badge tone="bad">no connection</Badge>
+          {failure ? (
+            <span title={status.error?.message}>
+              <Badge tone="bad">{failure}</Badge>
+            </span>
           ) : (
             cluster && (
               <a href="cluster" title={cluster.health.sentence}>

@@ -133,7 +133,11 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
         }],
         "koios": {
             "receive": { "accept_ha_samples": true },
-            "storage": { "max_series_per_metric": 1 },
+            "storage": {
+                "max_series_per_metric": 1,
+                "series_budgets": [{ "selector": "other", "series": 1 }],
+                "cost_labels": ["job"],
+            },
             "backup": { "directory": "backups" },
         },
     });

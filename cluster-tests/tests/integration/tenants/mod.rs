@@ -1,6 +1,7 @@
 //! Tenants on real nodes.
 
 mod access;
+mod costs;
 mod from_mimir;
 mod isolation;
 mod limits;

@@ -13,6 +13,9 @@ pub use crate::api_responses::*;
 use crate::finding::Finding;
 use crate::{Binary, Json};
 
+/// Begins the names of those `ConfigurationParts` whose texts only nodes may see.
+pub const SECRETS_OF: &str = "secrets of";
+
 crate::peer_call! {
     /// Targets of a node, as one JSON object. The dropped ones are not in it, but follow it, a line for each.
     pub SelectedTargets = Read("selected_targets", TargetSelection) -> Binary;
@@ -38,6 +41,8 @@ crate::peer_call! {
     pub AlertmanagerErrors = Read("alertmanager_errors", ()) -> BTreeMap<String, String>;
     /// The source of a node's configuration, and the nodes with a different one.
     pub Configurations = Read("configurations", ()) -> Json<ConfigurationReport>;
+    /// By name, a text for each part of a node's configuration that differs if the part does. None has a secret.
+    pub ConfigurationParts = Read("configuration_parts", ()) -> BTreeMap<String, String>;
     /// How a node and its connections are protected.
     pub Security = Read("security", ()) -> Json<SecurityReport>;
     /// Compaction groups of the shared bucket with pending work.

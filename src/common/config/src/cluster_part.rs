@@ -118,6 +118,16 @@ impl ClusterPart {
         self.sections().map(|section| (section.name.clone(), &*section.shown))
     }
 
+    /// The name of each part that has secrets, and the lines with them.
+    pub fn secret_lines(&self) -> impl Iterator<Item = (String, Vec<&str>)> {
+        let jobs = self.jobs.iter().map(|job| (format!("job {}", job.name), job));
+        let sections = self.sections().chain(&self.security).map(|section| (section.name.clone(), section));
+        jobs.chain(sections).filter(|(_, part)| part.has_secret).map(|(name, part)| {
+            let lines = part.shown.lines().zip(part.text.reveal().lines());
+            (name, lines.filter(|(shown, _)| shown.contains(Secret::MASK)).map(|(_, line)| line).collect())
+        })
+    }
+
     fn sections(&self) -> impl Iterator<Item = &SharedJob> {
         [&self.alerting, &self.remote_write, &self.remote_read, &self.otlp, &self.tracing]
             .into_iter()

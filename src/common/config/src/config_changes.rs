@@ -10,11 +10,13 @@ use crate::secrets::redacted_yaml::mask_node;
 use crate::yaml_writer::field_text;
 
 /// The beginnings of the keys of `koios` that a reload applies.
-const RELOADED: [&str; 6] = [
+const RELOADED: [&str; 8] = [
     "koios.security.",
     "koios.node.log_level",
     "koios.storage.retention",
     "koios.storage.out_of_order_window",
+    "koios.storage.max_series_per_metric",
+    "koios.storage.series_budgets",
     "koios.compact.retention_by_series",
     "koios.compact.retention_grace_period",
 ];

@@ -2,6 +2,7 @@
 //! environment variables take precedence over them.
 
 pub(crate) mod backup;
+pub(crate) mod budgets;
 
 use std::path::PathBuf;
 
@@ -105,6 +106,10 @@ pub struct StorageSection {
     pub max_head_series: u64,
     /// Maximum number of series of one metric in the head of this node; 0 means no limit.
     pub max_series_per_metric: u64,
+    /// Maximum numbers of series for selectors.
+    pub series_budgets: Vec<budgets::SeriesBudgetConfig>,
+    /// The labels by whose values the costs are metrics.
+    pub cost_labels: Vec<String>,
 }
 
 default_by_reading!(StorageSection, storage);
@@ -313,6 +318,8 @@ fn storage(s: &mut Section<'_>) -> StorageSection {
         wal_archive_interval_ms: positive(s, "wal_archive_interval", 15_000),
         max_head_series: s.integer("max_head_series").unwrap_or(0),
         max_series_per_metric: s.integer("max_series_per_metric").unwrap_or(0),
+        series_budgets: budgets::read(s),
+        cost_labels: s.strings("cost_labels"),
     };
     // Thanos compacts blocks of 2 hours into aligned time ranges. Blocks of other durations would not fit
     // into them.

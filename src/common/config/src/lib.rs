@@ -59,6 +59,7 @@ pub use http_client::{
     TlsConfig, is_loopback_address, parse_http_client,
 };
 pub use koios_section::backup::{BackupPlace, BackupSection};
+pub use koios_section::budgets::SeriesBudgetConfig;
 pub use koios_section::{
     ClusterSection, KoiosSection, NodeSection, QuerySection, ReceiveSection, ScrapeSection, StorageSection,
     StoreSection, WalArchiveMode, WalSync, is_host_and_port,

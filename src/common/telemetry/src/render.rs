@@ -100,7 +100,7 @@ impl MetricWriter {
     }
 
     /// Returns the text. Families are sorted by name.
-    pub(crate) fn finish(self) -> String {
+    pub fn finish(self) -> String {
         let mut out = String::new();
         for (name, block) in &self.blocks {
             let _ = write!(out, "# HELP {name} ");

@@ -5,6 +5,8 @@
 pub mod activity;
 mod failures;
 pub mod group_worker;
+pub mod index_sample;
+pub mod label_bytes;
 mod local_backend;
 pub mod local_bucket;
 mod local_deletion;

@@ -11,7 +11,7 @@ use koios_node_storage::StorageError;
 use koios_tenant::TenantRetention;
 use serde::{Deserialize, Serialize};
 
-use crate::retention_list::{lacks_downsampling, parse_any_selector, retention_rules, rules_text};
+use crate::retention_list::{lacks_downsampling, retention_rules, rules_text};
 
 /// After more changes within a grace period, nothing is removed until it has ended.
 const EARLIER_MAX: usize = 16;
@@ -55,8 +55,10 @@ impl PlanText {
     pub fn read(&self, tenants: &TenantRetention) -> Result<RetentionPlan, StorageError> {
         let entries =
             koios_config::parse_series_retention(&self.rules, "rules").map_err(StorageError::other)?;
-        let of_blocks =
-            self.of_blocks.iter().map(|(selector, ms)| parse_any_selector(selector).map(|set| (set, *ms)));
+        let of_blocks = self
+            .of_blocks
+            .iter()
+            .map(|(selector, ms)| koios_promql::parse_any_selector(selector).map(|set| (set, *ms)));
         Ok(RetentionPlan {
             rules: retention_rules(&entries)?,
             local_ms: self.local_ms,

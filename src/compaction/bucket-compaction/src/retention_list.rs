@@ -2,22 +2,21 @@
 
 use koios_compact::series_changes::RetentionRule;
 use koios_config::{Config, SeriesRetentionConfig};
-use koios_model::Matcher;
 use koios_node_storage::StorageError;
-use koios_promql::ParseError;
+use koios_promql::parse_any_selector;
 
-/// Parses a series selector, also one that matches the empty label set.
+/// Checks the selectors that a configuration has for retentions and budgets.
 ///
 /// # Errors
-/// That of the text as it is.
-pub fn parse_any_selector(text: &str) -> Result<Vec<Matcher>, ParseError> {
-    const ADDED: &str = "__koios_any__";
-    koios_promql::parse_selector(text).or_else(|error| {
-        let mut matchers = koios_promql::parse_selector(&text.replacen('{', &format!("{{{ADDED}!=\"\","), 1))
-            .or(Err(error))?;
-        matchers.retain(|m| m.name != ADDED);
-        Ok(matchers)
-    })
+/// The first invalid selector or tenant.
+pub fn check_selectors(config: &Config) -> Result<(), StorageError> {
+    for budget in &config.koios.storage.series_budgets {
+        let place = || format!("series_budgets: {}", budget.selector);
+        parse_any_selector(&budget.selector).map_err(|e| StorageError::context(place(), e))?;
+        let tenant = budget.tenant.as_deref().map(koios_tenant::names::check).transpose();
+        tenant.map_err(|e| StorageError::context(place(), e))?;
+    }
+    retention_rules(&config.koios.compact.retention_by_series).map(drop)
 }
 
 /// Reads the entries of `retention_by_series`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_bucket_compaction::label_bytes::{self, LabelBytes};
 use koios_bucket_compaction::retention_preview::SavedBytes;
 use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
 use koios_cluster::{Member, NodeState};
@@ -12,6 +13,8 @@ use koios_compact::series_changes::SeriesMarks;
 use koios_peer_calls::{CallRefusal, PeerCall, PeerCalls};
 use serde::{Deserialize, Serialize};
 
+pub use koios_bucket_compaction::label_bytes::BytesRequest;
+
 use crate::{AdminError, Deletions};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -19,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 koios_peer_calls::peer_call! {
     /// What a retention would remove from a node's bucket.
     pub RetentionPreview = Read("retention_preview", PreviewRequest) -> SavedBytes;
+    /// What the series with each value of some labels take in a node's bucket.
+    pub BytesByLabel = Read("bytes_by_label", BytesRequest) -> LabelBytes;
     /// How far the rewrites are in a node's bucket.
     pub RewriteStatus = Read("rewrite_status", ()) -> BucketRewrites;
 }
@@ -57,6 +62,11 @@ impl Deletions {
                     .map_err(CallRefusal::failed)?;
                 Ok(retention.saved_bytes(plan.into(), request.tenant.as_deref()).await)
             }
+        });
+        let storage = self.storage.clone();
+        calls.register::<BytesByLabel, _>(move |request| {
+            let storage = storage.clone();
+            async move { label_bytes::estimate(&storage, request).await.map_err(CallRefusal::failed) }
         });
         let deletions = self.clone();
         calls.register::<RewriteStatus, _>(move |()| {

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{ClusterView, ConfigurationRecord, ConfigurationSource, Member};
-use koios_peer_calls::api_calls::ConfigurationReport;
-use koios_peer_calls::api_calls::Configurations;
+use koios_peer_calls::api_calls::{ConfigurationParts, ConfigurationReport, Configurations};
 use koios_peer_calls::{CallRefusal, Json, PeerCalls, PeerClients, Report};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -52,6 +51,12 @@ pub(crate) fn register(calls: &PeerCalls, configuration: &Arc<NodeConfiguration>
     });
     let own = configuration.clone();
     calls.register_blocking::<ConfigurationState>(move |()| Ok(own.state.lock().summary()));
+    let own = configuration.clone();
+    calls.register_blocking::<ConfigurationParts>(move |()| {
+        let mut parts = own.loaded.lock().parts.clone();
+        parts.extend(crate::compared_parts::of_settings(own.settings.lock().states()));
+        Ok(parts)
+    });
     let own = configuration.clone();
     calls.register_blocking::<Configurations>(move |()| Json::new(&own.compared()));
 }

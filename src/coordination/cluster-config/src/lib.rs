@@ -10,6 +10,7 @@
 mod calls;
 mod change_log;
 mod changes;
+mod compared_parts;
 mod content;
 mod differences;
 mod elapsed_time;

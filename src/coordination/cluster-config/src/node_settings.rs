@@ -23,6 +23,12 @@ use crate::setting_choice::{SettingState, ValueSource, keeps};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SettingStates(BTreeMap<String, SettingState>);
 
+impl SettingStates {
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&String, &serde_json::Value)> {
+        self.0.iter().map(|(name, state)| (name, &state.value))
+    }
+}
+
 impl koios_peer_calls::Report for SettingStates {
     const NAME: &'static str = "settings";
 }

@@ -34,8 +34,9 @@ impl ConfigLoaderSetup {
         let digest = configuration.record().digest;
         let changes =
             configuration.change_log.record(config, &self.rules.files(), digest, self.clock.now_ms());
+        let parts = crate::compared_parts::of_files(config, &self.rules.files(), &configuration.ring);
         let mut loaded = configuration.loaded.lock();
-        loaded.changes = changes;
+        (loaded.changes, loaded.parts) = (changes, parts);
         loaded.queues = config.remote_write.iter().map(|queue| queue.url.to_string()).collect();
         let at_start = if config.file.is_some() { loaded.at_start.clone() } else { None };
         drop(loaded);

@@ -68,6 +68,8 @@ pub(crate) struct LoadedState {
     /// The URLs of `remote_write`, without secrets.
     pub queues: Vec<String>,
     pub changes: Vec<Change>,
+    /// See `compared_parts::of_files`.
+    pub parts: BTreeMap<String, String>,
     /// See `ConfigurationReport::nodes`.
     pub nodes: Vec<serde_json::Value>,
 }

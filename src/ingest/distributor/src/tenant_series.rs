@@ -41,10 +41,10 @@ pub(crate) fn nodes_of_tenant(
     }
 }
 
-/// The part of a tenant's limit on series that each of its nodes applies.
-pub(crate) fn share_of_node(limit: u64, tenant: &TenantScope, view: &ClusterView) -> u64 {
+/// The part of a limit on series that each node applies, or each node of the tenant.
+pub(crate) fn share_of_node(limit: u64, tenant: Option<&TenantScope>, view: &ClusterView) -> u64 {
     let ready = view.ready_members(NodeRole::Receive);
-    let nodes = match tenant.limit(Resource::ShardSize) {
+    let nodes = match tenant.and_then(|scope| scope.limit(Resource::ShardSize)) {
         Some(size) => tenant_shard(&ready, size.tenant(), size.value as usize, &|_| true).len(),
         None => ready.len(),
     };
@@ -142,7 +142,7 @@ impl WriteBackend for SeriesLimitedPush {
             self.known.lock().remove(mark);
             return self.local.push(batch).await;
         };
-        let share = share_of_node(limit.value, &scope, &self.views.borrow());
+        let share = share_of_node(limit.value, Some(&scope), &self.views.borrow());
         let refused = self.refusals(&batch, mark, share as usize).await?;
         push_except(&self.local, batch, &refused, PushRejectReason::TenantSeriesLimit).await
     }

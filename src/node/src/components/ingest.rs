@@ -14,7 +14,7 @@ use koios_cluster::join::identity::hostname;
 use koios_cluster::{Gossip, TimeRange};
 use koios_cluster_config::jobs;
 use koios_config::Config;
-use koios_distributor::metric_limits::NodeMetricLimits;
+use koios_distributor::series_budgets::{self, NodeBudgets};
 use koios_heads::HeadViews;
 use koios_heads::shard_routing::ShardCount;
 use koios_model::Reloadable;
@@ -54,6 +54,7 @@ pub struct IngestComponents {
     pub series_limit: Arc<SeriesLimit>,
     /// The limits after the last reload, for a shard that restarts.
     head_limits: Reloadable<SetHeadLimits>,
+    budgets: Reloadable<Arc<[koios_tsdb::SeriesBudget]>>,
     pub router: ShardRouter,
     pub target_registry: Arc<TargetRegistry>,
     pub applied: Arc<Mutex<ScrapeJobs>>,
@@ -80,6 +81,7 @@ impl IngestComponents {
             heads: Arc::new(HeadViews::new(count)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
             head_limits: head_limits(&settings.config, count).into(),
+            budgets: series_budgets::of_config(&settings.config).into(),
             router: ShardRouter::new(shards)
                 .with_start_timestamps(settings.features.encodings.reads_starts()),
             target_registry: Arc::default(),
@@ -95,14 +97,11 @@ impl IngestComponents {
         ShardOptions { series_limit: self.series_limit.clone(), ..shard_options(settings, number) }
     }
 
-    /// Applies the limits on the series of each metric.
-    pub fn limit_metrics(&self, settings: &Settings, gossip: &Gossip) {
-        let (of_node, tenancy) = (settings.config.koios.storage.max_series_per_metric, self.tenancy.clone());
-        if of_node > 0 || tenancy.is_some() {
-            let limits =
-                NodeMetricLimits { of_node, tenancy, views: gossip.subscribe(), heads: self.heads.clone() };
-            self.series_limit.limit_metrics(Box::new(limits));
-        }
+    /// Applies the budgets of series.
+    pub fn apply_budgets(&self, storage: &NodeStorage, gossip: &Gossip) {
+        let (configured, external) = (self.budgets.clone(), storage.external.clone());
+        let (tenancy, views, heads) = (self.tenancy.clone(), gossip.subscribe(), self.heads.clone());
+        self.series_limit.set_budgets(Arc::new(NodeBudgets { configured, external, tenancy, views, heads }));
     }
 
     /// Replays the WAL of all shards in parallel and starts the shards.
@@ -180,6 +179,7 @@ impl IngestComponents {
     /// # Errors
     /// A value is out of range, or a shard does not run.
     pub async fn reload_head_limits(&self, config: &Config) -> Result<(), String> {
+        self.budgets.set(series_budgets::of_config(config));
         let limits = head_limits(config, self.heads.shards());
         if limits != self.head_limits.get() {
             for shard in self.router.shards() {

@@ -11,8 +11,7 @@ use super::cli::RunArgs;
 /// An invalid flag, or a file of limits that cannot be read.
 pub fn open(args: &RunArgs, config: &mut Config) -> Result<NodeSettings, String> {
     config.set_tenant_limits(args.tenants.limit_files().read().map_err(|e| e.to_string())?);
-    koios_bucket_compaction::retention_list::retention_rules(&config.koios.compact.retention_by_series)
-        .map_err(|e| e.to_string())?;
+    koios_bucket_compaction::retention_list::check_selectors(config).map_err(|e| e.to_string())?;
     let mut own = config.clone();
     if args.retention_time.is_some() || args.retention_size.is_some() {
         let (retention, tsdb) = (super::storage::retention(args, config)?, &mut own.storage.tsdb);

@@ -72,5 +72,6 @@ pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr)
         subscribers: Arc::new(Semaphore::new(args.max_notifications_subscribers as usize)),
         features,
         notifier: components.notifier.clone(),
+        costs: koios_http::CostMetrics::new(&settings.config.koios.storage.cost_labels),
     }
 }

@@ -123,7 +123,12 @@ impl Frontend {
 
     /// Passes the answers of all peers to `add` until it returns false. Returns a warning for each that gave none.
     async fn ask_all<T: Body>(&self, request: &PeerRequest, mut add: impl FnMut(T) -> bool) -> Vec<String> {
-        let (view, mut warnings) = (self.querier.view(), Vec::new());
+        let view = self.querier.view();
+        let absent = view.peers().filter(|peer| !peer.has_left() && !peer.can_answer());
+        let mut warnings = Vec::from_iter(
+            absent
+                .map(|m| format!("the queries of node {} are not known: it is {}", m.name, m.shown_state())),
+        );
         let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
         let mut calls: FuturesUnordered<_> = peers.map(|node| self.call(node, request, TIMEOUT)).collect();
         while let Some(answer) = calls.next().await {

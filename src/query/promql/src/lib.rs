@@ -24,4 +24,6 @@ pub use engine::{Partitioning, QueryInputs, bare_notes, summarizes_steps};
 pub use parse_cost::is_quick_to_parse;
 pub use plan::{Evidence, MissingSamples, QueryPlan, Shortfall, StepWindows};
 pub use syntax::ast::Expr;
-pub use syntax::{ParseError, expr_to_json, parse, parse_selector, parse_selectors, prettify};
+pub use syntax::{
+    ParseError, expr_to_json, parse, parse_any_selector, parse_selector, parse_selectors, prettify,
+};

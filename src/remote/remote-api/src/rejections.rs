@@ -112,7 +112,9 @@ impl PushRejectReason {
             Self::EmptySeries => "series without samples and histograms",
             Self::TenantSeriesLimit => "limit of series of the tenant reached",
             Self::NoMemory => "no memory for more series of this source, see /cluster",
-            Self::MetricSeriesLimit => "limit of series of the metric reached",
+            Self::MetricSeriesLimit => {
+                "limit of series of the metric, or budget of series, reached, see /cluster"
+            }
             Self::TenantDenied => "tenant in the label is invalid or not allowed for these credentials",
             Self::TenantLimit => "tenant in the label is over ingestion_burst_size or --tenants.max",
         }

@@ -20,5 +20,5 @@ pub use alert::Alert;
 pub use delivery::Undeliverable;
 pub use notifier::{Notifier, NotifierConfig, QueueOptions};
 pub use probe::probe;
-pub use silence::{Recipients, Silence, SilenceError};
+pub use silence::{ActiveSilence, Recipients, Silence, SilenceError, SilencesUnknown};
 pub use urls::AlertmanagerUrls;

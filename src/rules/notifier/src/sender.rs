@@ -66,12 +66,29 @@ impl AlertClient {
 
     /// Returns the body of the response.
     pub async fn post_in_time(&self, url: &str, body: String) -> Result<String, SendError> {
-        let sent = tokio::time::timeout(self.timeout, self.post(url, body)).await;
+        self.send_in_time(Method::POST, url, body, RESPONSE_MAX).await
+    }
+
+    /// Returns the body of the response, or an empty text if that has more than `bytes_max`.
+    pub async fn send_in_time(
+        &self,
+        method: Method,
+        url: &str,
+        body: String,
+        bytes_max: u64,
+    ) -> Result<String, SendError> {
+        let sent = tokio::time::timeout(self.timeout, self.send(method, url, body, bytes_max)).await;
         sent.unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {:?}", self.timeout))))
     }
 
-    async fn post(&self, url: &str, body: String) -> Result<String, SendError> {
-        let request = self.http.request(Method::POST, url).await;
+    async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        body: String,
+        bytes_max: u64,
+    ) -> Result<String, SendError> {
+        let request = self.http.request(method, url).await;
         let request = request
             .map_err(|e| SendError::Temporary(e.to_string()))?
             .header(CONTENT_TYPE, "application/json")
@@ -86,7 +103,9 @@ impl AlertClient {
         let response = self.http.send_repeatable(RequestBuilder::from_parts(client, request)).await;
         let response = response.map_err(|e| SendError::Temporary(reason(&e)))?;
         let status = response.status();
-        let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
+        let text = read_body(response, if status.is_success() { bytes_max } else { RESPONSE_MAX })
+            .await
+            .unwrap_or_default();
         let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());
         match status.as_u16() {
             200..300 => Ok(String::from_utf8_lossy(&text).into_owned()),

@@ -30,6 +30,7 @@ pub mod routes;
 pub mod rule_api;
 pub mod tenants;
 
+pub use api::costs::CostMetrics;
 pub use api_state::{ApiState, NodeApi, NodeInfo, Readiness};
 pub use request_metrics::RequestMetrics;
 pub use routes::configure;

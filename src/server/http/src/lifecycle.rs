@@ -90,7 +90,7 @@ pub async fn only_post() -> HttpResponse {
 
 /// `/metrics`: the metrics of this node. The default tenant has all scraped data; the others get only their own.
 pub async fn metrics(state: web::Data<ApiState>, request: HttpRequest) -> HttpResponse {
-    let all = state.node.metrics();
+    let all = state.node.metrics() + &crate::api::costs::CostMetrics::text(&state);
     let own = tenants::scope(&request)
         .filter(|scope| !scope.is_default())
         .map(|scope| visible::metrics(&scope, &all));

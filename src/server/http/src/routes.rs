@@ -147,6 +147,8 @@ fn query_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/cluster/audit").get(api::cluster::audit::handle))
         .service(web::resource("/cluster/unused-metrics").get(api::status::unused_metrics::handle))
         .service(web::resource("/cluster/retention-preview").get(api::status::retention_preview::handle))
+        .service(web::resource("/cluster/costs").get(api::costs::handle))
+        .service(web::resource("/cluster/config-differences").get(api::cluster::configuration::differences))
         .service(web::resource("/cluster/query_stats").get(api::cluster::queries::statistics));
 }
 
@@ -164,6 +166,7 @@ fn page_api_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/notifications/live").get(notifications::live))
         .service(web::resource("/openapi.yaml").get(api::openapi::handle))
         .service(get_and_post("/alertmanagers/recipients", silences::recipients))
+        .service(web::resource("/alertmanagers/silenced").get(silences::silenced))
         .service(web::resource("/admin/silences").post(silences::create));
 }
 

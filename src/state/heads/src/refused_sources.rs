@@ -27,7 +27,9 @@ fn describe(source: &RefusedSource) -> String {
         .iter()
         .filter_map(|(label, words, _)| Some(format!("{words} {:.200}", source.labels.get(label)?)));
     let names = names.reduce(|a, b| format!("{a} of {b}")).unwrap_or_else(|| "a sender".to_owned());
+    let budget = source.budget.as_ref().map(|selector| format!("the budget of {selector:.200} is used up"));
     let why = match source.why {
+        _ if let Some(budget) = &budget => budget,
         RejectReason::NoMemory => "there is no memory for more",
         RejectReason::MetricLimit => "the metric has its maximum number",
         _ => "the node has its maximum number",
@@ -61,6 +63,7 @@ pub fn problem(me: &str, source: &RefusedSource) -> Problem {
         None => "drop these series where they are made".to_owned(),
     };
     let allow = match source.why {
+        _ if source.budget.is_some() => "raise the budget in koios.storage.series_budgets",
         RejectReason::NoMemory => "give the node more memory, or add nodes",
         RejectReason::MetricLimit => {
             "raise koios.storage.max_series_per_metric, or max_global_series_per_metric of the tenant"
@@ -68,7 +71,8 @@ pub fn problem(me: &str, source: &RefusedSource) -> Problem {
         _ => "raise koios.storage.max_head_series",
     };
     Problem {
-        is_failing: true,
+        // A budget is meant to be reached without harm to the others.
+        is_failing: source.budget.is_none(),
         cause: format!("{me} refuses {}", describe(source)),
         advice: format!("{stop}. If they are wanted, {allow}"),
     }
@@ -89,6 +93,18 @@ pub fn export_series_limits(e: &mut MetricWriter, limit: &SeriesLimit) {
     for (why, reason) in REASONS {
         let help = "Total number of samples refused because their series was new.";
         e.counter("koios_head_refused_samples_total", help, &[("reason", reason)], limit.refused(why) as f64);
+    }
+    for (budget, used) in limit.budget_usage() {
+        let labels =
+            [("selector", budget.selector.as_deref().unwrap_or_default()), ("tenant", &budget.tenant)];
+        let help = "Number of series in the head that count for a budget.";
+        e.gauge("koios_series_budget_used", help, &labels, used as f64);
+        e.gauge(
+            "koios_series_budget_max",
+            "The share of this node in a budget of series.",
+            &labels,
+            budget.max as f64,
+        );
     }
     let mut written = std::collections::BTreeSet::new();
     for source in limit.refused_sources() {
@@ -123,6 +139,7 @@ mod tests {
                 ("instance", "a:1"),
             ]),
             label: Some("user.id".to_owned()),
+            budget: None,
             samples: 1,
         };
         let Problem { cause, advice, .. } = problem("n1", &source);

@@ -86,6 +86,8 @@ pub struct ViewAgreement {
 
 /// A gap in writes or reads counts as current if it ended within this time, milliseconds.
 const RECENT_MS: i64 = 3_600_000;
+/// Dead nodes that the sentence names beside its first issue.
+const DEAD_NAMED_MAX: usize = 2;
 /// A node that takes longer to start becomes an issue, milliseconds.
 const START_MS: i64 = 300_000;
 
@@ -162,8 +164,22 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
         None => format!("all {ready} nodes are ready{waiting}"),
         Some(i) if ready == 0 => format!("{}: {}", i.cause, i.advice),
         Some(i) => format!("{ready} of {present} nodes are ready; {}: {}{waiting}", i.cause, i.advice),
-    };
+    } + &further_dead(&issues);
     ClusterHealth { level, sentence, issues }
+}
+
+/// The issues of dead nodes that the first issue does not name, as the end of the sentence.
+fn further_dead(issues: &[HealthIssue]) -> String {
+    let is_named = |node: &str| issues[0].cause.split([' ', ',', ';']).any(|word| word == node);
+    let is_hidden = |i: &&HealthIssue| {
+        i.cause.split_once(" is dead for ").is_some_and(|(node, _)| !node.contains(' ') && !is_named(node))
+    };
+    issues
+        .iter()
+        .filter(is_hidden)
+        .take(DEAD_NAMED_MAX)
+        .map(|i| format!("; {}: {}", i.cause, i.advice))
+        .collect()
 }
 
 /// The issue for a notice about this node's own membership.
@@ -362,4 +378,22 @@ fn views(view: &ClusterView) -> Option<HealthIssue> {
 /// Whole seconds as a short duration.
 pub(super) fn format_seconds(seconds: i64) -> String {
     koios_model::duration::format_duration(seconds * 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dead_node_is_named_once_beside_a_worse_issue() {
+        let issue = |cause: &str| HealthIssue {
+            level: HealthLevel::Degraded,
+            cause: cause.into(),
+            advice: "start it".into(),
+        };
+        let issues =
+            ["data is missing because n1 is dead", "n1 is dead for 5s", "n11 is dead for 9s"].map(issue);
+        assert_eq!(further_dead(&issues), "; n11 is dead for 9s: start it");
+        assert_eq!([further_dead(&issues[2..]), further_dead(&[])], ["", ""]);
+    }
 }

@@ -36,7 +36,7 @@ pub use encodings::HeadEncodings;
 pub use error::TsdbError;
 pub use head::{Cardinality, FoundSeries, HeadState, HeadStats, HeadTotals, HeadView};
 pub use options::{ShardOptions, SyncMode, WalOptions};
-pub use series_limit::{HEADROOM_BYTES, MetricLimits, RefusedSource, SeriesLimit, SourceKind};
+pub use series_limit::{HEADROOM_BYTES, RefusedSource, SeriesBudget, SeriesBudgets, SeriesLimit, SourceKind};
 pub use shard::{
     CheckpointJob, CheckpointReport, DeleteReport, EndedSeries, HeadDeletion, OpenBatch, ReplayReport, Shard,
     TruncateReport, WalDamage, WalPart,

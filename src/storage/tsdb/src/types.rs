@@ -296,7 +296,7 @@ pub enum RejectReason {
     #[error("no memory for more series of this source, see /cluster")]
     NoMemory,
     /// The metric has its maximum number of series.
-    #[error("the metric has its maximum number of series")]
+    #[error("the metric has its maximum number of series, or their budget is used up")]
     MetricLimit,
 }
 

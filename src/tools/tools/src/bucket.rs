@@ -10,7 +10,7 @@ mod compact;
 mod copy;
 mod repair;
 pub(crate) mod selector;
-mod table;
+pub(crate) mod table;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use koios_bucket_compaction::retention_list::retention_rules;
+use koios_bucket_compaction::retention_list::check_selectors;
 use koios_config::{Config, expand_globs};
 use koios_http_client::HttpClient;
 use koios_scrape::target::ADDRESS;
@@ -48,8 +48,7 @@ pub fn run(files: &[PathBuf], is_syntax_only: bool) -> ExitCode {
 pub(crate) fn refused_by_reload(config: &Config) -> Vec<String> {
     let mistakes =
         config.discovery_mistakes().into_iter().map(|(part, why)| format!("{part} has a mistake in {why}"));
-    let retention = retention_rules(&config.koios.compact.retention_by_series).err();
-    mistakes.chain(retention.map(|e| e.to_string())).collect()
+    mistakes.chain(check_selectors(config).err().map(|e| e.to_string())).collect()
 }
 
 /// `koios check web-config`, with the output of promtool.

@@ -225,6 +225,10 @@ pub enum ClusterCommand {
     ///
     /// It shows their cost and the relabel rule that drops them.
     UnusedMetrics(crate::reports::unused_metrics::UnusedMetricsArgs),
+    /// Show which team, job or metric costs what.
+    ///
+    /// For each value of a label it shows series, new series, samples and bytes, with their growth.
+    Costs(crate::reports::costs::CostsArgs),
     /// Show what a retention would save.
     ///
     /// It also lists the rules and dashboards that read further back.

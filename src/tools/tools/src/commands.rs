@@ -126,6 +126,7 @@ fn run_with_code(command: impl Future<Output = ToolResult<ExitCode>>) -> ExitCod
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {
     let (method, url, path, params) = match what {
         ClusterCommand::UnusedMetrics(args) => return args.run(client).await.map(|()| true),
+        ClusterCommand::Costs(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::RetentionPreview(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::Rewrite(args) => return args.run(client).await,
         ClusterCommand::Undo(args) => return args.run(client).await,

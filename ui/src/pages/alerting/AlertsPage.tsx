@@ -5,23 +5,37 @@ import { useState, type ReactNode } from "react";
 import type { Alert, Labels, Rule, RuleGroup, Rules } from "../../api/types";
 import { REFRESH_MS, useApi } from "../../api/useLoad";
 import { DataTable, Paged } from "../../components/DataTable";
-import { Loaded, Notice } from "../../components/feedback";
+import { Loaded, Notes, Notice } from "../../components/feedback";
 import { Disclosure, Hint } from "../../components/layout";
 import { Badge, LabelList, State, Time } from "../../components/values";
 import { selector } from "../../lib/labels";
 import { formatValue, parseValue, plural } from "../../lib/units";
 import { useFolding } from "../useFolding";
 import { useListFilter } from "../useListFilter";
-import { Annotations, LoadErrors, NoRules, RuleDefinition, useClusterRules } from "./RuleDefinition";
+import { Annotations, LoadErrors, NoRules, RuleDefinition, ruleText, useClusterRules } from "./RuleDefinition";
 import { SilenceDialog } from "./SilenceDialog";
 import { noSeriesTitle, useNoSeries } from "./useNoSeries";
 
 const STATES = { firing: "Firing", pending: "Pending", inactive: "Inactive", unknown: "Unknown" };
 /** So many rules and alerts are shown without a click. */
 const OPEN_MAX = 5;
-type OnSilence = { onSilence: (labels: Labels) => void };
+type Silence = { labels: Labels; endsAt: string };
+type OnSilence = { onSilence: (labels: Labels) => void; silenceOf: (alert: Alert) => Silence | undefined };
 
-function AlertTable({ alerts, onSilence }: { alerts: Alert[] } & OnSilence) {
+function Silenced({ by }: { by?: Silence }) {
+  return (
+    by && (
+      <p>
+        <Badge>silenced</Badge>{" "}
+        <span className="dim">
+          until <Time at={by.endsAt} />
+        </span>
+      </p>
+    )
+  );
+}
+
+function AlertTable({ alerts, onSilence, silenceOf }: { alerts: Alert[] } & OnSilence) {
   return (
     <DataTable
       label="Alerts"
@@ -45,6 +59,7 @@ function AlertTable({ alerts, onSilence }: { alerts: Alert[] } & OnSilence) {
           cell: (alert) => (
             <>
               <State of={alert.state} />
+              <Silenced by={silenceOf(alert)} />
               {alert.keepFiringSince && (
                 <p className="dim">
                   condition ended <Time ago at={alert.keepFiringSince} />
@@ -76,7 +91,8 @@ function AlertTable({ alerts, onSilence }: { alerts: Alert[] } & OnSilence) {
 
 type Entry = { group: RuleGroup; rule: Rule; alerts: Alert[]; empty: string[] };
 
-function RuleRow({ group, rule, alerts, empty, open, onSilence }: Entry & OnSilence & { open: boolean }) {
+function RuleRow({ group, rule, alerts, empty, open, ...silences }: Entry & OnSilence & { open: boolean }) {
+  const silenced = alerts.filter(silences.silenceOf).length;
   const fails = rule.health === "err";
   return (
     <Disclosure
@@ -93,6 +109,7 @@ function RuleRow({ group, rule, alerts, empty, open, onSilence }: Entry & OnSile
           {["firing", "pending"].map((state) => (
             <State key={state} of={state} count={alerts.filter((alert) => alert.state === state).length} />
           ))}
+          {silenced > 0 && <Badge>{silenced} silenced</Badge>}
           {empty.length > 0 ? (
             <Badge tone="warn">no series</Badge>
           ) : (
@@ -101,7 +118,7 @@ function RuleRow({ group, rule, alerts, empty, open, onSilence }: Entry & OnSile
         </>
       }
     >
-      {alerts.length > 0 && <AlertTable alerts={alerts} onSilence={onSilence} />}
+      {alerts.length > 0 && <AlertTable alerts={alerts} {...silences} />}
       <Disclosure title="Rule" open={fails || !alerts.length}>
         <RuleDefinition rule={rule} empty={empty} />
       </Disclosure>
@@ -109,18 +126,24 @@ function RuleRow({ group, rule, alerts, empty, open, onSilence }: Entry & OnSile
   );
 }
 
-function AlertList({ groups, onSilence }: Rules & OnSilence) {
+function AlertList({ groups, ...silences }: Rules & OnSilence) {
   const filter = useListFilter("state", STATES);
   const noSeries = useNoSeries(groups);
   const all = groups.flatMap((group) =>
     group.rules.map((rule, i) => {
       const text = `${group.name} ${group.file}`;
       const alerts = (rule.alerts ?? []).filter(
-        (alert) => filter.allows(alert.state) && filter.matches(alert.labels, text),
+        (alert) =>
+          filter.allows(alert.state) &&
+          filter.matches(
+            alert.labels,
+            `${text} ${Object.values(alert.annotations)} ${silences.silenceOf(alert) ? "silenced" : ""}`,
+          ),
       );
       const isShown =
         alerts.length > 0 ||
-        (filter.allows(rule.state) && filter.matches({ ...rule.labels, alertname: rule.name }, text));
+        (filter.allows(rule.state) &&
+          filter.matches({ ...rule.labels, alertname: rule.name }, `${text} ${ruleText(rule)}`));
       const empty = noSeries.of(rule);
       const rank = rule.health === "err" ? -2 : empty.length ? -1 : Object.keys(STATES).indexOf(rule.state!);
       return { key: `${text} ${i}`, group, rule, alerts, empty, isShown, rank };
@@ -138,7 +161,7 @@ function AlertList({ groups, onSilence }: Rules & OnSilence) {
       {(page) => (
         <div className="card folds" key={folding.key}>
           {page.map(({ key, ...one }) => (
-            <RuleRow key={key} {...one} open={open} onSilence={onSilence} />
+            <RuleRow key={key} {...one} open={open} {...silences} />
           ))}
         </div>
       )}
@@ -170,12 +193,27 @@ function AlertList({ groups, onSilence }: Rules & OnSilence) {
 
 export function AlertsPage() {
   const rules = useApi<Rules>("rules", { type: "alert" }, REFRESH_MS);
-  const [silenced, setSilenced] = useState<Labels>();
+  const [chosen, setChosen] = useState<Labels>();
+  const hasAlerts = rules.value?.data.groups.some((group) => group.rules.some((rule) => rule.alerts?.length));
+  const silences = useApi<Silence[]>(hasAlerts ? "alertmanagers/silenced" : null, {}, REFRESH_MS);
+  const byAlert = new Map(silences.error ? [] : silences.value?.data.map((one) => [selector(one.labels), one]));
+  const close = () => {
+    setChosen(undefined);
+    silences.reload();
+  };
   return (
     <>
       <LoadErrors of={useClusterRules()} />
-      <Loaded from={rules}>{({ groups }) => <AlertList groups={groups} onSilence={setSilenced} />}</Loaded>
-      {silenced && <SilenceDialog labels={silenced} onClose={() => setSilenced(undefined)} />}
+      <Notes {...silences.value} />
+      <Loaded from={rules}>
+        {({ groups }) => (
+          <AlertList groups={groups} onSilence={setChosen} silenceOf={(alert) => byAlert.get(selector(alert.labels))} />
+        )}
+      </Loaded>
+      {silences.error && !rules.error && (
+        <p className="dim">Could not check which alerts are silenced: {silences.error.message}</p>
+      )}
+      {chosen && <SilenceDialog labels={chosen} onClose={close} />}
     </>
   );
 }

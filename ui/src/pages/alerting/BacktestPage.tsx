@@ -14,7 +14,7 @@ import { Badge, Expr, LabelList, Time } from "../../components/values";
 import { setParams, useParam, useSearch } from "../../lib/location";
 import { formatDuration, formatTime, now, parseDuration, parseTime } from "../../lib/time";
 import { formatCount, plural } from "../../lib/units";
-import { Editor } from "../../query/Editor";
+import { Editor, setText } from "../../query/Editor";
 
 const FIRINGS_MAX = 500;
 const WEEK = 7 * 86_400;
@@ -161,9 +161,11 @@ function Result({ start, end, step, variants }: Backtest) {
   );
 }
 
-function Field({ name, label, hint }: { name: string; label: string; hint: string }) {
+type Change = (params: Record<string, string | number>) => void;
+
+function Field({ name, label, hint, change }: { name: string; label: string; hint: string; change: Change }) {
   const [value] = useParam(name);
-  const apply = (text: string) => setParams({ [name]: text }, false);
+  const apply = (text: string) => change({ [name]: text });
   return <ApplyInput className="field" label={label} placeholder={hint} value={value} apply={apply} />;
 }
 
@@ -177,13 +179,24 @@ export function BacktestPage() {
   const groups = useApi<Rules>("rules", { type: "alert", exclude_alerts: "true" }).value?.data.groups ?? [];
   const rules = groups.flatMap((group) => group.rules);
   const named = rules.filter((one) => one.name === rule);
-  const loaded = named.find((one) => one.query === query) ?? named[0];
+  // The index tells rules of one name apart once the expression is edited.
+  const index = param("rule_index");
+  const loaded = (index ? named[+index] : named.find((one) => one.query === query)) ?? named[0];
+  const indexOf = (one?: Rule) => (one ? rules.filter(({ name }) => name === one.name).indexOf(one) : "");
+  const typed = () => view.current!.state.doc.toString();
+  /** Each change runs what the editor shows. */
+  const change: Change = (params) => setParams({ query: typed(), rule_index: indexOf(loaded), ...params }, false);
+  const choose = (one?: Rule) => {
+    setText(view.current!, one?.query ?? "");
+    change({ ...ruleParams(one), rule_index: indexOf(one), thresholds: "" });
+  };
   const result = useLoad(rule || query ? search.toString() : null, (init) => {
     const end = fixedEnd ?? Math.floor(now());
     // With an expression, an empty field is 0. Otherwise the node takes the value of the rule.
     const unset = query && "0s";
     const params = {
       rule,
+      rule_index: index,
       query,
       for: param("for") || unset,
       keep_firing_for: param("keep") || unset,
@@ -197,7 +210,7 @@ export function BacktestPage() {
     };
     return get<Backtest>("backtest", params, init);
   });
-  const run = (text: string) => (text === query ? result.reload() : setParams({ query: text }, false));
+  const run = (text: string) => (text === query ? result.reload() : change({}));
   const title = (one: Rule) =>
     rules.some((other) => other !== one && other.name === one.name) ? `${one.name}: ${one.query.slice(-40)}` : one.name;
   return (
@@ -208,26 +221,26 @@ export function BacktestPage() {
             label="Rule"
             value={loaded ? `${rules.indexOf(loaded)}` : ""}
             options={[["", "A new alert"], ...rules.map((one, at): [string, string] => [`${at}`, title(one)])]}
-            onChange={(at) => setParams({ ...ruleParams(at ? rules[+at] : undefined), thresholds: "" }, false)}
+            onChange={(at) => choose(at ? rules[+at] : undefined)}
           />
-          <RangeInput value={range} onChange={(range) => setParams({ range: formatDuration(range) })} />
-          <TimeInput label="End" value={fixedEnd} step={range / 2} onChange={(end) => setParams({ end: end ?? "" })} />
+          <RangeInput value={range} onChange={(range) => change({ range: formatDuration(range) })} />
+          <TimeInput label="End" value={fixedEnd} step={range / 2} onChange={(end) => change({ end: end ?? "" })} />
         </div>
         <div className="row">
           <div className="filter">
             <Editor view={view} expr={query} onEdit={() => {}} onRun={run} />
           </div>
-          <Button variant="filled" onClick={() => run(view.current!.state.doc.toString())}>
+          <Button variant="filled" onClick={() => run(typed())}>
             Try
           </Button>
         </div>
         <div className="row">
-          <Field name="for" label="For" hint="0s" />
-          <Field name="keep" label="Keep firing for" hint="0s" />
-          <Field name="step" label="Interval" hint="as configured" />
-          <Field name="thresholds" label="Other thresholds" hint="such as 80, 95" />
-          <Field name="fors" label="Other “for”" hint="such as 0s, 15m" />
-          <Field name="keeps" label="Other “keep firing”" hint="such as 10m" />
+          <Field change={change} name="for" label="For" hint="0s" />
+          <Field change={change} name="keep" label="Keep firing for" hint="0s" />
+          <Field change={change} name="step" label="Interval" hint="as configured" />
+          <Field change={change} name="thresholds" label="Other thresholds" hint="such as 80, 95" />
+          <Field change={change} name="fors" label="Other “for”" hint="such as 0s, 15m" />
+          <Field change={change} name="keeps" label="Other “keep firing”" hint="such as 10m" />
         </div>
       </Card>
       {rule || query ? (

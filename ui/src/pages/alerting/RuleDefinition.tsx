@@ -43,6 +43,10 @@ export function LoadErrors({ of }: { of?: ClusterRules }) {
   ));
 }
 
+/** What the pages show of a rule beside its labels, for their filters. */
+export const ruleText = ({ name, query, lastError, lastWarning, annotations = {} }: Rule) =>
+  [name, query, lastError, lastWarning, ...Object.values(annotations)].join(" ");
+
 export function Annotations({ of = {} }: { of?: Labels }) {
   return Object.entries(of).map(([name, text]) => (
     <p key={name} className="annotation">

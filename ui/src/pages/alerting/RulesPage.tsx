@@ -11,18 +11,29 @@ import { formatDuration } from "../../lib/time";
 import { formatSeconds, plural } from "../../lib/units";
 import { useFolding } from "../useFolding";
 import { useListFilter } from "../useListFilter";
-import { LoadErrors, NoRules, RuleDefinition, useClusterRules, type ClusterRules } from "./RuleDefinition";
+import { LoadErrors, NoRules, RuleDefinition, ruleText, useClusterRules, type ClusterRules } from "./RuleDefinition";
 import { noSeriesTitle, useNoSeries } from "./useNoSeries";
 
 /** So many rules are shown without a click. */
 const OPEN_MAX = 50;
 
 /** `group` is for a rule that is shown outside of its group. */
-type Entry = { rule: Rule; empty: string[]; group?: string };
+type Entry = { rule: Rule; empty: string[]; isUnchecked: boolean; group?: string };
 const fails = ({ rule }: Entry) => rule.health === "err";
 const isUnmatched = ({ empty }: Entry) => empty.length > 0;
 
-function RuleRow({ rule, empty, group }: Entry) {
+function RuleHealth({ rule, empty, isUnchecked }: Entry) {
+  if (empty.length) return <Badge tone="warn">no series</Badge>;
+  if (!isUnchecked) return <State of={rule.health} />;
+  return (
+    <span title="The rule is evaluated without errors. It was not checked whether its selectors match any series.">
+      <Badge>not checked</Badge>
+    </span>
+  );
+}
+
+function RuleRow(entry: Entry) {
+  const { rule, empty, group } = entry;
   return (
     <Disclosure
       className="fold"
@@ -33,7 +44,7 @@ function RuleRow({ rule, empty, group }: Entry) {
           <Hint>{rule.lastError || empty[0]}</Hint>
           {["firing", "pending"].includes(rule.state!) && <State of={rule.state!} />}
           <span className="dim">{group ?? formatSeconds(rule.evaluationTime)}</span>
-          {empty.length ? <Badge tone="warn">no series</Badge> : <State of={rule.health} />}
+          <RuleHealth {...entry} />
         </>
       }
     >
@@ -106,10 +117,9 @@ function GroupList({ groups, cluster }: Rules & { cluster?: ClusterRules }) {
   const entriesOf = ({ name, file, rules }: RuleGroup) =>
     rules
       .filter(
-        (rule) =>
-          filter.allows(rule.health) && filter.matches(rule.labels ?? {}, `${rule.name} ${rule.query} ${name} ${file}`),
+        (rule) => filter.allows(rule.health) && filter.matches(rule.labels ?? {}, `${ruleText(rule)} ${name} ${file}`),
       )
-      .map((rule) => ({ rule, empty: noSeries.of(rule) }));
+      .map((rule) => ({ rule, empty: noSeries.of(rule), isUnchecked: noSeries.isUnchecked(rule) }));
   const found = groups
     .map((group) => ({ group, entries: entriesOf(group) }))
     .filter(({ entries }) => entries.length || !filter.isActive);

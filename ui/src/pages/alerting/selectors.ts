@@ -13,19 +13,20 @@ export type Selector = { metric: string; text: string };
 
 /**
  * The empty selectors that leave `expr` without a result. Those that have no plain metric name, or that read outside of
- * the window, are not considered.
+ * the window, are not considered, and cause a call of `onSkip`.
  */
-export function emptySelectors(expr: string, isEmpty: (selector: Selector) => boolean): Selector[] {
+export function emptySelectors(expr: string, isEmpty: (selector: Selector) => boolean, onSkip = () => {}): Selector[] {
+  const skip = () => (onSkip(), []);
   const textOf = (node: SyntaxNode | null) => (node ? expr.slice(node.from, node.to) : "");
   const visit = (node: SyntaxNode): Selector[] => {
     if (node.name === "VectorSelector") {
       const selector = { metric: textOf(node.getChild("Identifier")), text: textOf(node) };
-      return selector.metric && isEmpty(selector) ? [selector] : [];
+      return !selector.metric ? skip() : isEmpty(selector) ? [selector] : [];
     }
-    if (["OffsetExpr", "StepInvariantExpr"].includes(node.name)) return [];
+    if (["OffsetExpr", "StepInvariantExpr"].includes(node.name)) return skip();
     if (["MatrixSelector", "SubqueryExpr"].includes(node.name)) {
       const range = /^\s*\[(\w+)[\]:]/.exec(expr.slice(node.firstChild!.to))?.[1] ?? "";
-      return (parseDuration(range) ?? Infinity) > WINDOW ? [] : visit(node.firstChild!);
+      return (parseDuration(range) ?? Infinity) > WINDOW ? skip() : visit(node.firstChild!);
     }
     if (TOLERANT.test(textOf(node.getChild("FunctionIdentifier")))) return [];
     const operands = (node.getChild("FunctionCallBody") ?? node).getChildren("Expr").map(visit);

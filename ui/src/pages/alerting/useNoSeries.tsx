@@ -15,9 +15,10 @@ const SELECTORS_PER_METRIC = 100;
 /** With these, rules read another server than this page does. */
 const REMOTE_FLAGS = ["query", "query.sd-files", "query.config", "query.config-file"];
 
-/** The selectors of one request have different metric names, so the names in its answer tell which have series. */
-async function findEmpty(selectors: Selector[], init: RequestInit): Promise<Set<string>> {
-  const empty = new Set<string>();
+/** For each selector that was checked, whether it is empty. The selectors of one request have different metric names,
+ * so the names in its answer tell which have series. */
+async function findEmpty(selectors: Selector[], init: RequestInit): Promise<Map<string, boolean>> {
+  const empty = new Map<string, boolean>();
   // Tenants may not read the flags.
   const flags = await get<Record<string, string>>("status/flags", { view: "changed" }, init).catch(() => undefined);
   if (REMOTE_FLAGS.some((name) => flags?.data[name])) return empty;
@@ -29,7 +30,7 @@ async function findEmpty(selectors: Selector[], init: RequestInit): Promise<Set<
       const params = { "match[]": asked.map((one) => one.text), start: now() - WINDOW };
       const { data, warnings } = await get<string[]>("label/__name__/values", params, init);
       if (warnings?.length) throw new Error(warnings[0]);
-      asked.filter((one) => !data.includes(one.metric)).forEach((one) => empty.add(one.text));
+      asked.forEach((one) => empty.set(one.text, !data.includes(one.metric)));
     }
   }
   return empty;
@@ -52,12 +53,21 @@ export function useNoSeries(groups: RuleGroup[]) {
     RECHECK_MS,
   );
   const byQuery = useMemo(() => {
-    const causes = (query: string) => emptySelectors(query, (one) => value!.has(one.text)).map((one) => one.text);
-    return new Map(value?.size ? queries.map((query) => [query, [...new Set(causes(query))]]) : []);
+    const check = (query: string) => {
+      let isChecked = true;
+      const isEmpty = ({ text }: Selector) => {
+        isChecked &&= !!value?.has(text);
+        return !!value?.get(text);
+      };
+      const empty = emptySelectors(query, isEmpty, () => (isChecked = false));
+      return { empty: [...new Set(empty.map((one) => one.text))], isChecked };
+    };
+    return new Map(queries.map((query) => [query, check(query)]));
   }, [selectors, value]);
+  const isQuiet = (rule: Rule) => rule.health === "ok" && !["firing", "pending"].includes(rule.state!);
   return {
-    of: (rule: Rule) =>
-      (rule.health === "ok" && !["firing", "pending"].includes(rule.state!) && byQuery.get(rule.query)) || [],
+    of: (rule: Rule) => (isQuiet(rule) && byQuery.get(rule.query)?.empty) || [],
+    isUnchecked: (rule: Rule) => isQuiet(rule) && !byQuery.get(rule.query)?.isChecked,
     failure: error && <p className="dim">Could not check which rules match no series: {error.message}</p>,
   };
 }

@@ -13,7 +13,7 @@ import { EventsCard, LEVEL, LIMIT } from "./EventsCard";
 import { Holdings } from "./Holdings";
 import { Actors, NodeSummary } from "./NodeDetails";
 import { NodeTable } from "./NodeTable";
-import type { Overview } from "./overview";
+import { nodeUrl, type Overview } from "./overview";
 import { Message } from "./parts";
 import { SitesCard } from "./SitesCard";
 import { Tiles, Verdict } from "./Summary";
@@ -42,9 +42,9 @@ function OtherNodes({ of }: { of: Overview }) {
     others.length > 0 && (
       <p className="row">
         Open this page on
-        {others.map(({ name, http }) => (
-          <a key={name} href={`${location.protocol}//${http}${location.pathname}${location.search}`}>
-            {name}
+        {others.map((node) => (
+          <a key={node.name} href={`${nodeUrl(of, node)}/cluster${location.search}`}>
+            {node.name}
           </a>
         ))}
       </p>
@@ -113,7 +113,11 @@ function LiveCluster({ search }: { search: URLSearchParams }) {
             <Freshness of={overview} hasFailed={!!load.error} />
             <div id="cluster" className="stack">
               {isOfNode ? (
-                <NodeSummary node={overview.nodes[0]} issues={overview.health.issues} />
+                <NodeSummary
+                  node={overview.nodes[0]}
+                  url={nodeUrl(overview, overview.nodes[0])}
+                  issues={overview.health.issues}
+                />
               ) : (
                 <>
                   <Verdict of={overview} />

@@ -1,9 +1,9 @@
-// The top of /config: which nodes have which version of the configuration, the jobs that are not in force,
-// and the last changes on this node.
+// The top of /config: which nodes have which version of the configuration, the parts that differ,
+// failed reloads, and the last changes on this node.
 
 import { useApi } from "../../api/useLoad";
 import { DataTable, textColumn } from "../../components/DataTable";
-import { Notice } from "../../components/feedback";
+import { Loaded, Notice } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { Badge, Time } from "../../components/values";
 import type { Cluster } from "../../shell/Header";
@@ -11,21 +11,47 @@ import type { Cluster } from "../../shell/Header";
 type Change = { time: string; digest: string; what: string };
 type Versions = { digest: string; nodes?: { node: string; digest: string }[]; changes?: Change[] };
 
-const REFRESH_MS = 5000;
+type Difference = { part: string; versions: { nodes: string[]; value: string | null }[] };
+
+export const REFRESH_MS = 5000;
+/** The causes of the issues that concern the configuration. */
+const OF_CONFIGURATION =
+  / that is not in force| could not reload| needs a restart|because of a mistake in |cannot be loaded/;
 const shortDigest = (digest: string) => <code>{digest.slice(0, 8)}</code>;
 
 export function ConfigVersions() {
   const cluster = useApi<Cluster & { configuration: Versions | null }>("cluster", {}, REFRESH_MS).value?.data;
-  const replaced = cluster?.health.issues.filter(({ cause }) => cause.includes(" that is not in force")) ?? [];
+  const issues = cluster?.health.issues.filter(({ cause }) => OF_CONFIGURATION.test(cause)) ?? [];
+  const differences = useApi<Difference[]>("cluster/config-differences", {}, REFRESH_MS);
   return (
     <>
-      {replaced.map(({ cause, advice }) => (
+      {issues.map(({ cause, advice }) => (
         <Notice key={cause} tone="warn" title={`${cause}. `}>
           To fix it: {advice}
         </Notice>
       ))}
+      {cluster && <Loaded from={differences}>{(all) => all.length > 0 && <Differences of={all} />}</Loaded>}
       {cluster?.configuration && <VersionTables {...cluster.configuration} />}
     </>
+  );
+}
+
+function Differences({ of }: { of: Difference[] }) {
+  const versions = (difference: Difference) =>
+    difference.versions.map(({ nodes, value }) => (
+      <p key={nodes[0]}>
+        {nodes.join(", ")}: {value === null ? <span className="dim">none</span> : <code>{value}</code>}
+      </p>
+    ));
+  return (
+    <Card title="The nodes differ">
+      <DataTable<Difference>
+        label="Differences"
+        rows={of}
+        size={10}
+        columns={[textColumn("Part", ({ part }) => part), { title: "Nodes", cell: versions }]}
+      />
+    </Card>
   );
 }
 
@@ -35,7 +61,7 @@ function VersionTables({ digest: own, nodes, changes = [] }: Versions) {
   const names = (digest: string) => nodes.flatMap((node) => (node.digest === digest ? [node.node] : [])).join(", ");
   return (
     <div className="columns">
-      <Card title="Versions in the cluster">
+      <Card title="Versions of the jobs, without secrets">
         <DataTable
           label="Versions"
           rows={digests}

@@ -96,9 +96,8 @@ function Graphs({ node }: { node: ClusterNode }) {
   );
 }
 
-function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
+function MayStop({ node: { mayStop, name }, url }: { node: ClusterNode; url: string }) {
   if (!mayStop) return null;
-  const prefix = location.pathname.replace(/\/cluster$/, "");
   const titles = {
     yes: `${name} may stop now`,
     afterHandover: `${name} may stop after a handover, but not just for a restart`,
@@ -112,12 +111,12 @@ function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
         </p>
       ))}
       This page reserves nothing. Before you stop the node, wait for its turn:
-      <pre>{`koios cluster safe-to-stop \\\n  --restart --wait=5m \\\n  --url=${location.protocol}//${http}${prefix}`}</pre>
+      <pre>{`koios cluster safe-to-stop \\\n  --restart --wait=5m \\\n  --url=${url}`}</pre>
     </Notice>
   );
 }
 
-export function NodeSummary({ node, issues }: { node: ClusterNode; issues: Issue[] }) {
+export function NodeSummary({ node, url, issues }: { node: ClusterNode; url: string; issues: Issue[] }) {
   // A node with a report tells its problems itself.
   const aboutIt = issues.filter(({ cause }) => node.noReport && cause.split(/[\s,;:]/).includes(node.name));
   return (
@@ -157,7 +156,7 @@ export function NodeSummary({ node, issues }: { node: ClusterNode; issues: Issue
               <Message text={problem} />
             </Notice>
           ))}
-          <MayStop node={node} />
+          <MayStop node={node} url={url} />
         </div>
       </div>
       {node.load.ruleGroups !== null && (

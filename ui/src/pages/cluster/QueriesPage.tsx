@@ -75,7 +75,7 @@ function RunningQueries() {
                     <>
                       <Expr text={one.query} />
                       <p className="dim">
-                        {one.kind} {one.kind === "range" && formatDuration(one.end - one.start, 2)}
+                        {one.kind} {["range", "backtest"].includes(one.kind) && formatDuration(one.end - one.start, 2)}
                       </p>
                     </>
                   ),

@@ -41,10 +41,16 @@ function Issues({ of }: { of: Issue[] }) {
 }
 
 export function Verdict({ of: { health } }: { of: Overview }) {
-  const [first, ...further] = health.issues;
-  const fix = first && health.sentence.endsWith(`: ${first.advice}`) ? first.advice : "";
-  const sentence = fix ? health.sentence.slice(0, -fix.length - 2) : health.sentence;
-  const [, headline = sentence, details] = LONG_HEADLINE.exec(sentence) ?? [];
+  // The sentence has the worst issue and the dead nodes, each with its advice.
+  const isNamed = ({ cause, advice }: Issue) => health.sentence.includes(`${cause}: ${advice}`);
+  const [named, further] = [health.issues.filter(isNamed), health.issues.filter((issue) => !isNamed(issue))];
+  const sentence = named.reduce(
+    (text, { cause, advice }) => text.replace(`${cause}: ${advice}`, () => cause),
+    health.sentence,
+  );
+  const end = named.length ? sentence.indexOf(named[0].cause) + named[0].cause.length : sentence.length;
+  const [, start = sentence.slice(0, end), details] = LONG_HEADLINE.exec(sentence.slice(0, end)) ?? [];
+  const headline = start + sentence.slice(end);
   const hidden = further.slice(ISSUES_SHOWN);
   return (
     <section className="verdict" aria-label="Health">
@@ -54,11 +60,12 @@ export function Verdict({ of: { health } }: { of: Overview }) {
           <p className="lead">
             <b>{health.level}</b>: <Message text={headline} />
           </p>
-          {fix && (
-            <p>
-              <b>What to do:</b> <Message text={fix} />
+          {named.map(({ cause, advice }) => (
+            <p key={cause}>
+              <b>What to do{named.length > 1 && /^\S+ is dead/.test(cause) && ` about ${cause.split(" ")[0]}`}:</b>{" "}
+              <Message text={advice} />
             </p>
-          )}
+          ))}
           {details && (
             <Disclosure
               title={

@@ -7,7 +7,7 @@ import { CopyButton, FilterInput, Toggle } from "../../components/inputs";
 import { Card, Properties } from "../../components/layout";
 import { Badge, Time } from "../../components/values";
 import { useParam } from "../../lib/location";
-import { ConfigVersions } from "./ConfigVersions";
+import { ConfigVersions, REFRESH_MS } from "./ConfigVersions";
 
 type Fields = Record<string, string>;
 
@@ -15,7 +15,7 @@ export function RuntimePage() {
   return (
     <div className="columns">
       <Card title="Process">
-        <Loaded from={useApi<Fields>("status/runtimeinfo")}>
+        <Loaded from={useApi<Fields>("status/runtimeinfo", {}, REFRESH_MS)}>
           {(info) => (
             <Properties
               of={{
@@ -79,7 +79,7 @@ export function ConfigPage() {
   return (
     <>
       <ConfigVersions />
-      <Loaded from={useApi<{ yaml: string }>("status/config")}>
+      <Loaded from={useApi<{ yaml: string }>("status/config", {}, REFRESH_MS)}>
         {({ yaml }) => (
           <Card title="Active on this node, without secrets" aside={<CopyButton text={() => yaml}>Copy</CopyButton>}>
             <pre>{yaml.length > HIGHLIGHTED_LENGTH_MAX ? yaml : highlight(yaml)}</pre>

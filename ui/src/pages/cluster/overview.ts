@@ -107,7 +107,9 @@ export type Overview = {
   health: { level: Issue["level"]; sentence: string; issues: Issue[] };
   agreement: { line: string };
   configuration: { from?: string; lines?: string[] } | null;
-  security: { lines?: string[] } | null;
+  security: { lines?: string[]; https?: boolean } | null;
+  /** That of the node, which a proxy may have replaced in the address of the page. */
+  routePrefix: string;
   nodes: ClusterNode[];
   holdings: {
     axis: Axis;
@@ -183,3 +185,7 @@ export type Site = {
   receivedBytes: number;
   url: string | null;
 };
+
+/** Where a node answers itself, without a proxy. */
+export const nodeUrl = ({ security, routePrefix }: Overview, { http }: ClusterNode) =>
+  `${security?.https ? "https" : "http"}://${http}${routePrefix}`;

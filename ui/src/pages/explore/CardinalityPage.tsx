@@ -8,7 +8,7 @@ import { Chart } from "../../chart/Chart";
 import { linePlot, toLines } from "../../chart/lines";
 import { DataTable, numberColumn } from "../../components/DataTable";
 import { Empty, Loaded, Notice } from "../../components/feedback";
-import { ApplyInput, Choice, RangeInput, TimeInput } from "../../components/inputs";
+import { ApplyInput, Choice, RangeInput, TimeInput, Toggle } from "../../components/inputs";
 import { Card } from "../../components/layout";
 import { Meter } from "../../components/values";
 import { labelName, labelValue, quote, selector } from "../../lib/labels";
@@ -16,6 +16,7 @@ import { setParams, useParam } from "../../lib/location";
 import { formatDuration, now, parseDuration, parseTime } from "../../lib/time";
 import { formatCount } from "../../lib/units";
 import type { Cluster } from "../../shell/Header";
+import { Costs } from "./Costs";
 import {
   countHistory,
   countSeries,
@@ -117,7 +118,10 @@ function Counts(props: Breakdown) {
   );
   return (
     <>
-      <Card title={`Series by ${by === "__name__" ? "metric" : by}`}>
+      <Card
+        title={`Series by ${by === "__name__" ? "metric" : by}`}
+        aside={!scope.isLive && <span className="dim">with those that ended in the two hours before</span>}
+      >
         <History {...props} />
         <CountTable
           title={by === "__name__" ? "Metric" : "Value"}
@@ -126,6 +130,7 @@ function Counts(props: Breakdown) {
           name={(of) => link(labelValue(of, by), () => narrow(of))}
         />
       </Card>
+      <Costs scope={scope} by={by} />
       {scope.matchers.length > 0 && names.length > 0 && (
         <Card title="Values by label">
           <Loaded from={labels}>
@@ -164,13 +169,15 @@ function RefusedSources() {
 export function CardinalityPage() {
   const [match] = useParam("match");
   const [by, setBy] = useParam("by", "__name__");
+  const [live, setLive] = useParam("live");
   const range = parseDuration(useParam("range")[0]) ?? 86_400;
   const fixedEnd = parseTime(useParam("end")[0], "UTC");
-  const breakdown = useLoad([match, by, range, fixedEnd], async (init) => {
+  const breakdown = useLoad([match, by, live, range, fixedEnd], async (init) => {
     const end = fixedEnd ?? Math.floor(now());
     const scope = {
       matchers: await parseMatchers(match, init),
       grid: { start: end - range, end, step: range / STEPS },
+      isLive: !!live,
     };
     const names = await get<string[]>(
       "labels",
@@ -200,6 +207,9 @@ export function CardinalityPage() {
           onChange={setBy}
           options={[["__name__", "by metric"], ...names.map((name): [string, string] => [name, `by ${name}`])]}
         />
+        <Toggle value={!!live} onChange={(on) => setLive(on ? "1" : "")}>
+          Only live series
+        </Toggle>
         <RangeInput value={range} onChange={(range) => setParams({ range: formatDuration(range) })} />
         <TimeInput label="End" value={fixedEnd} step={range / 2} onChange={(end) => setParams({ end: end ?? "" })} />
       </div>

@@ -1,4 +1,4 @@
-// Counts series with instant queries. They read a few minutes of samples each, where a range query would read all.
+// Counts series with instant queries: those of the last two hours, which are about those of the head, or the live ones.
 // Requests run one after the other, so that this page takes little from other users.
 
 import { get, query, type Answer } from "../../api/client";
@@ -14,11 +14,15 @@ export const LINES = 8;
 /** `before` is NaN if it is not known. */
 export type Count = { labels: Labels; now: number; before: number };
 
-/** The series to count, as matchers, and the times. */
-export type Scope = { matchers: string[]; grid: Grid };
+/** The series to count, as matchers, and the times. `isLive` leaves out series that have ended. */
+export type Scope = { matchers: string[]; grid: Grid; isLive: boolean };
 
+/** Counting a metric is no use of it. */
 export const scopeSelector = ({ matchers }: Scope, ...more: string[]) =>
-  selector({}, [...(matchers.length ? matchers : ['__name__!=""']), ...more]);
+  selector({}, [...(matchers.length ? matchers : ['__name__!=""']), ...more, '__ignore_usage__=""']);
+
+const counted = (scope: Scope, ...more: string[]) =>
+  scope.isLive ? scopeSelector(scope, ...more) : `last_over_time(${scopeSelector(scope, ...more)}[2h])`;
 
 export async function parseMatchers(match: string, init: RequestInit): Promise<string[]> {
   if (!match) return [];
@@ -52,7 +56,7 @@ async function compare(expr: string, { start, end }: Grid, init: RequestInit): P
 }
 
 export function countSeries(scope: Scope, by: string[], init: RequestInit) {
-  return compare(`topk(${GROUPS_MAX}, count by (${by.map(labelName)}) (${scopeSelector(scope)}))`, scope.grid, init);
+  return compare(`topk(${GROUPS_MAX}, count by (${by.map(labelName)}) (${counted(scope)}))`, scope.grid, init);
 }
 
 /** The number of values of each label. */
@@ -60,7 +64,7 @@ export async function countValues(scope: Scope, names: string[], init: RequestIn
   const [data, warnings]: [Count[], string[]] = [[], []];
   for (const name of names.slice(0, LABELS_MAX)) {
     const one = await compare(
-      `count(count by (${labelName(name)}) (${scopeSelector(scope, `${labelName(name)}!=""`)}))`,
+      `count(count by (${labelName(name)}) (${counted(scope, `${labelName(name)}!=""`)}))`,
       scope.grid,
       init,
     );
@@ -79,7 +83,7 @@ export async function countHistory(
   init: RequestInit,
 ): Promise<Answer<Series[]>> {
   const values = counts.map(({ labels }) => labelValue(labels, by));
-  const expr = `count by (${labelName(by)}) (${scopeSelector(scope, `${labelName(by)}=~${quote(values.map(escapeRegex).join("|"))}`)})`;
+  const expr = `count by (${labelName(by)}) (${counted(scope, `${labelName(by)}=~${quote(values.map(escapeRegex).join("|"))}`)})`;
   const data = counts.map(({ labels }): Series => ({ metric: labels, values: [] }));
   const warnings = [];
   for (let i = 0; i < stepCount(scope.grid); i++) {

@@ -145,7 +145,14 @@ export function DiscoveryPage() {
     if (!jobs.length) return NO_JOBS;
     const all = [...activeTargets, ...droppedTargets];
     const byJob = groupBy(
-      all.filter((t) => filter.allows(stateOf(t)) && filter.matches({ ...t.discoveredLabels, ...t.labels })),
+      all.filter(
+        (t) =>
+          filter.allows(stateOf(t)) &&
+          filter.matches(
+            { ...t.discoveredLabels, ...t.labels },
+            `${t.scrapePool} ${Object.values(t.discoveredLabels)}`,
+          ),
+      ),
       (t) => t.scrapePool,
     );
     return (

@@ -130,7 +130,12 @@ export function TargetsPage() {
   const filter = useListFilter("health", STATES);
   const all = targets.value?.data.activeTargets ?? [];
   const found = all.filter(
-    (t) => filter.allows(t.health) && filter.matches(t.labels, `${t.scrapeUrl} ${t.scrapePool} ${t.lastError}`),
+    (t) =>
+      filter.allows(t.health) &&
+      filter.matches(
+        t.labels,
+        `${t.scrapeUrl} ${t.scrapePool} ${t.lastError} ${t.scrapers?.map((one) => one.node) ?? ""}`,
+      ),
   );
   const byJob = groupBy(
     found.sort((a, b) => +(b.health === "down") - +(a.health === "down")),

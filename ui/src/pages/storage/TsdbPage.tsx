@@ -2,7 +2,7 @@
 
 import { Button } from "@mantine/core";
 import { useState } from "react";
-import { encode, href, request, type Params } from "../../api/client";
+import { apiUrl, encode, href, request, type Params } from "../../api/client";
 import type { Labels } from "../../api/types";
 import { useAdmin, useApi } from "../../api/useLoad";
 import { DataTable } from "../../components/DataTable";
@@ -35,7 +35,7 @@ function Statistics({ headStats: head, ...lists }: Status) {
   if (!head.numSeries)
     return (
       <Empty title="The head of this node is empty">
-        Check the <a href="targets">targets</a>, or send samples to <code>/api/v1/write</code>.
+        Check the <a href="targets">targets</a>, or send samples to <code>{apiUrl("write")}</code>.
       </Empty>
     );
   return (
@@ -91,14 +91,16 @@ function DeleteSeries() {
   const [start, setStart] = useState<number>();
   const [end, setEnd] = useState<number>();
   const [isAsking, setAsking] = useState(false);
+  const [isCleaning, setCleaning] = useState(false);
   const [outcome, setOutcome] = useState<[Tone, string]>();
   const params = { "match[]": match, start, end };
   const preview = useApi<Labels[]>(isAsking ? "series" : null, { ...params, limit: PREVIEW_MAX });
   const run = (action: string, body: Params, done: string) => {
     setAsking(false);
+    setCleaning(false);
     setOutcome(["neutral", "Waiting for all nodes…"]);
     request(`admin/tsdb/${action}`, { method: "POST", body: encode(body) }).then(
-      () => setOutcome(["good", done]),
+      ({ warnings = [] }) => setOutcome([warnings.length ? "warn" : "good", [done, ...warnings].join(" ")]),
       (error) => setOutcome(["bad", error.message]),
     );
   };
@@ -121,7 +123,13 @@ function DeleteSeries() {
         variant="filled"
         color="red.9"
         disabled={!series.length}
-        onClick={() => run("delete_series", params, "The samples are deleted.")}
+        onClick={() =>
+          run(
+            "delete_series",
+            params,
+            `The samples are deleted. For a day, this command shows how to bring them back: koios cluster undo --url=${apiUrl("../..").replace(/\/$/, "")}`,
+          )
+        }
       >
         Delete {series.length === PREVIEW_MAX && "at least "}
         {plural(series.length, "series")}
@@ -141,9 +149,21 @@ function DeleteSeries() {
         <TimeInput label="From" empty="first sample" step={3600} value={start} onChange={setStart} />
         <TimeInput label="Until" empty="last sample" step={3600} value={end} onChange={setEnd} />
         <Button onClick={ask}>Preview</Button>
-        <Button onClick={() => run("clean_tombstones", {}, "The tombstones are cleaned.")}>Clean tombstones</Button>
+        <Button onClick={() => setCleaning(true)}>Clean tombstones</Button>
       </div>
       {outcome && <Notice tone={outcome[0]}>{outcome[1]}</Notice>}
+      {isCleaning && (
+        <Dialog title="Clean tombstones" size={520} onClose={() => setCleaning(false)}>
+          <p>This removes the deleted samples from the disks now. After that, no deletion can be undone.</p>
+          <Button
+            variant="filled"
+            color="red.9"
+            onClick={() => run("clean_tombstones", {}, "The tombstones are cleaned.")}
+          >
+            Remove them for good
+          </Button>
+        </Dialog>
+      )}
       {isAsking && (
         <Dialog title="Delete series" onClose={() => setAsking(false)}>
           <Loaded from={preview}>{confirm}</Loaded>

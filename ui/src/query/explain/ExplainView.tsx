@@ -3,7 +3,7 @@
 import { useMemo, useState } from "react";
 import { query, type QueryAnswer } from "../../api/client";
 import { useApi, useLoad } from "../../api/useLoad";
-import { Loaded } from "../../components/feedback";
+import { Loaded, Notes } from "../../components/feedback";
 import { Disclosure } from "../../components/layout";
 import { Badge, Expr } from "../../components/values";
 import { groupBy } from "../../lib/labels";
@@ -47,12 +47,14 @@ function Summary({ type, series, stats }: QueryAnswer) {
 
 type Props = { part: Part; panel: Panel };
 
-function TreeNode(props: Props & { chosen?: Part; onChoose: (part: Part) => void }) {
-  const { part, panel, chosen, onChoose } = props;
+function TreeNode(props: Props & { chosen?: Part; isRoot?: boolean; onChoose: (part: Part) => void }) {
+  const { part, panel, chosen, isRoot, onChoose } = props;
   const params = partParams(part, panel);
   const { value, error } = useLoad(part.isLiteral ? null : params, (init) => query(params, init));
   return (
     <li>
+      {/* The other tabs have them above the result. */}
+      {isRoot && panel.tab === "explain" && <Notes {...value} />}
       <div className="row">
         <button className="item" aria-pressed={part === chosen} onClick={() => onChoose(part)}>
           <Expr text={part.label} />
@@ -64,7 +66,7 @@ function TreeNode(props: Props & { chosen?: Part; onChoose: (part: Part) => void
       {part.children.length > 0 && (
         <ul>
           {part.children.map((child, i) => (
-            <TreeNode key={i} {...props} part={child} />
+            <TreeNode key={i} {...props} part={child} isRoot={false} />
           ))}
         </ul>
       )}
@@ -118,6 +120,7 @@ export function ExplainView({ panel }: { panel: Panel }) {
     <>
       <ul className="tree" aria-label="Parts of the expression">
         <TreeNode
+          isRoot
           part={root}
           panel={fixed}
           chosen={chosen}

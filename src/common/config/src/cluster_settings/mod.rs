@@ -59,7 +59,7 @@ const PLAIN: ClusterSetting = ClusterSetting {
 };
 
 /// All settings of the cluster.
-pub static CLUSTER_SETTINGS: [ClusterSetting; 14] = [
+pub static CLUSTER_SETTINGS: [ClusterSetting; 16] = [
     ClusterSetting {
         name: RETENTION,
         is_live: true,
@@ -165,10 +165,30 @@ pub static CLUSTER_SETTINGS: [ClusterSetting; 14] = [
     },
     ClusterSetting {
         name: "series limit of a metric",
+        is_live: true,
         value: |c| json!({ "max_series_per_metric": c.koios.storage.max_series_per_metric }),
         keeps: |c| vec![unlimited(c.koios.storage.max_series_per_metric)],
         section: "koios.storage",
         copy: |to, from| to.koios.storage.max_series_per_metric = from.koios.storage.max_series_per_metric,
+        ..PLAIN
+    },
+    ClusterSetting {
+        name: "budgets of series",
+        is_live: true,
+        value: |c| {
+            let budgets = c.koios.storage.series_budgets.iter().map(|budget| budget.to_value());
+            json!({ "series_budgets": Value::from_iter(budgets) })
+        },
+        keeps: |c| vec![c.koios.storage.series_budgets.is_empty().into()],
+        section: "koios.storage",
+        copy: |to, from| to.koios.storage.series_budgets = from.koios.storage.series_budgets,
+        ..PLAIN
+    },
+    ClusterSetting {
+        name: "labels of costs",
+        value: |c| json!({ "cost_labels": c.koios.storage.cost_labels }),
+        section: "koios.storage",
+        copy: |to, from| to.koios.storage.cost_labels = from.koios.storage.cost_labels,
         ..PLAIN
     },
     ClusterSetting {
@@ -336,7 +356,8 @@ mod tests {
     const FILE: &str = r#"
 storage: {tsdb: {retention: {size: 100GB}, out_of_order_time_window: 2h}, exemplars: {max_exemplars: 0}}
 koios:
-  storage: {block_range: 30m, max_head_series: 7, max_series_per_metric: 3}
+  storage: {block_range: 30m, max_head_series: 7, max_series_per_metric: 3, cost_labels: [team],
+            series_budgets: [{selector: '{a="b"}', series: 2}, {selector: '{}', tenant: t, series: 9}]}
   query: {replica_labels: [], slot_label: slot}
   receive: {label_limit: 0, body_size_limit: 1MB, accept_ha_samples: true, ha_cluster_label: pair}
   compact:

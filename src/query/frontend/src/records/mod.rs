@@ -9,7 +9,7 @@ mod suggestions;
 use std::sync::Arc;
 
 use koios_promql::{EvalError, QueryStats};
-use koios_query::{QueryError, QueryResponse, QueryTimings};
+use koios_query::{QueryError, QueryRequest, QueryResponse, QueryTimings};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::caller::Caller;
@@ -72,6 +72,34 @@ impl Frontend {
         // It stays if the client hangs up.
         let error = Some(EvalError::Canceled.to_string());
         QueryRecord { frontend: self, normalized, query, work: QueryWork::default(), error }
+    }
+}
+
+impl Frontend {
+    /// Lists a backtest among the running queries while `work` runs, so that it can be stopped. The queries of which it
+    /// consists are recorded themselves.
+    ///
+    /// # Errors
+    /// That of the work, and `Canceled` if somebody stopped it.
+    pub async fn run_backtest<T, E: From<QueryError>>(
+        &self,
+        request: &QueryRequest,
+        caller: Caller,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        struct Listed<'a>(&'a Frontend, Arc<RunningQuery>);
+        impl Drop for Listed<'_> {
+            fn drop(&mut self) {
+                self.0.running.remove(&self.1);
+            }
+        }
+        let (text, times) =
+            (shortened(&request.query, LOGGED_MAX), (request.start_ms, request.end_ms, request.step_ms));
+        let listed = Listed(self, self.running.add(QueryKind::Backtest, text, times, caller, &*self.clock));
+        tokio::select! {
+            result = work => result,
+            () = self.running.watch(&listed.1) => Err(QueryError::from(EvalError::Canceled).into()),
+        }
     }
 }
 

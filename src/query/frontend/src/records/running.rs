@@ -41,6 +41,7 @@ pub(crate) enum QueryKind {
     Labels,
     Series,
     Rule,
+    Backtest,
 }
 
 pub(crate) struct RunningQuery {

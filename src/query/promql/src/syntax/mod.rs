@@ -12,6 +12,8 @@ mod literal;
 mod parser;
 mod pretty;
 mod print;
+#[cfg(test)]
+mod tests;
 mod token;
 mod type_check;
 
@@ -20,5 +22,16 @@ pub(crate) use literal::{parse_number, quote, unquote, valid_label_name};
 pub use parser::{ParseError, parse, parse_selector, parse_selectors};
 pub use pretty::prettify;
 
-#[cfg(test)]
-mod tests;
+/// Parses a series selector, also one that matches the empty label set.
+///
+/// # Errors
+/// That of the text as it is.
+pub fn parse_any_selector(text: &str) -> Result<Vec<koios_model::Matcher>, ParseError> {
+    const ADDED: &str = "__koios_any__";
+    parse_selector(text).or_else(|error| {
+        let mut matchers =
+            parse_selector(&text.replacen('{', &format!("{{{ADDED}!=\"\","), 1)).or(Err(error))?;
+        matchers.retain(|m| m.name != ADDED);
+        Ok(matchers)
+    })
+}

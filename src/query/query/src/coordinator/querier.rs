@@ -185,7 +185,11 @@ impl Querier {
                 .unwrap_or_else(|| lookback_of(self.limits.lookback_ms, self.resolution(request))),
             default_subquery_step_ms: self.limits.subquery_step_ms.get(),
             limits: self.limits.engine.clone(),
-            options: self.limits.options.clone(),
+            options: koios_promql::EngineOptions {
+                delayed_name_removal: self.limits.options.delayed_name_removal
+                    || request.options.delays_name_removal,
+                ..self.limits.options
+            },
         }
     }
 

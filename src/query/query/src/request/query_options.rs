@@ -86,6 +86,8 @@ pub struct QueryOptions {
     pub skips_sites: bool,
     /// As `EndpointOptions::site_labels`. The querier sets them.
     pub site_labels: Labels,
+    /// Metric names are removed only at the end, so that a function can take the series of many metrics.
+    pub delays_name_removal: bool,
     /// Whose data is read. `None` is the default tenant on a node with tenants, and all data on others.
     pub tenants: Option<TenantScope>,
 }

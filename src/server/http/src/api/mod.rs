@@ -4,6 +4,7 @@ pub mod admin_tsdb;
 pub mod alertmanagers;
 pub mod blocks;
 pub mod cluster;
+pub mod costs;
 pub mod features;
 pub mod federate;
 pub mod format_query;

@@ -1,5 +1,8 @@
 //! Silences for the alerts page. `/api/v1/alertmanagers/recipients` says which labels an alert has at which
-//! Alertmanager. `/api/v1/admin/silences` creates a silence; it is an admin route because it uses the node's credentials.
+//! Alertmanager, and `/api/v1/alertmanagers/silenced` which alerts are silenced.
+//! `/api/v1/admin/silences` creates a silence; it is an admin route because it uses the node's credentials.
+
+use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
 use koios_model::Labels;
@@ -9,6 +12,7 @@ use serde_json::{Value, json};
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::tenants::compute;
 
 const DURATION_MAX_MS: i64 = 10 * 365 * 86_400_000;
 
@@ -31,6 +35,43 @@ pub async fn recipients(state: web::Data<ApiState>, params: Params) -> Result<Ht
         data.extend(set.urls.iter().map(|url| json!({ "url": url, "labels": labels })));
     }
     Ok(success(&Value::from(data).to_string(), ResponseNotes::default()))
+}
+
+/// Answers GET with the alerts that are silenced wherever they are sent. A warning names Alertmanagers that do not answer.
+///
+/// # Errors
+/// Those of `/api/v1/alerts`.
+pub async fn silenced(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+    let ((alerts, _), notifier) =
+        (super::rules::fetch_alerts(&state, &params).await?, state.pages.notifier.clone());
+    let alerts = compute(move || {
+        Vec::from_iter(
+            alerts.into_iter().map(|alert| (alert.labels.clone(), notifier.recipients(&alert.labels))),
+        )
+    });
+    let alerts = alerts.await?;
+    let ask = async move {
+        let sets =
+            BTreeMap::from_iter(alerts.iter().flat_map(|(_, sets)| sets).map(|set| (set.urls.clone(), set)));
+        let answers =
+            futures::future::join_all(Vec::from_iter(sets.values().map(|set| set.active_silences()))).await;
+        let silences = BTreeMap::from_iter(sets.into_keys().zip(answers));
+        (alerts, silences)
+    };
+    let (alerts, silences) = state.on_network(ask).await?;
+    let warnings = silences.values().filter_map(|answer| Some(answer.as_ref().err()?.to_string())).collect();
+    let data = compute(move || {
+        let silence_at =
+            |set: &Recipients| silences[&set.urls].iter().flatten().find(|one| one.matches(&set.labels));
+        let entry = |(labels, sets): &(Labels, Vec<Recipients>)| {
+            let first = *sets.iter().map(silence_at).collect::<Option<Vec<_>>>()?.first()?;
+            Some(
+                json!({ "labels": labels, "url": first.url, "silenceID": first.id, "endsAt": first.ends_at }),
+            )
+        };
+        Value::from_iter(alerts.iter().filter_map(entry)).to_string()
+    });
+    Ok(success(&data.await?, ResponseNotes::of(warnings)))
 }
 
 /// Answers POST. If only some sets of Alertmanagers take the silence, warnings name the others.

@@ -38,6 +38,8 @@ pub struct PageState {
     pub features: Vec<(&'static str, &'static str, bool)>,
     /// Knows the Alertmanagers, for silences.
     pub notifier: Arc<Notifier>,
+    /// The costs that `/metrics` has.
+    pub costs: crate::api::costs::CostMetrics,
 }
 
 /// Whether a route answers everybody alike. Such pages get their data from the API.

@@ -59,13 +59,14 @@ const READS: [&str; 12] = [
 ];
 
 /// Routes for exactly one tenant, beside `WRITES`.
-const OF_ONE: [&str; 13] = [
+const OF_ONE: [&str; 14] = [
     "/api/v1/admin/tsdb/delete_series",
     "/api/v1/admin/tsdb/import",
     "/api/v1/admin/tsdb/rewrite",
     "/api/v1/admin/tsdb/rewrite_status",
     "/api/v1/alerts",
     "/api/v1/backtest",
+    "/api/v1/cluster/costs",
     "/api/v1/cluster/retention-preview",
     "/api/v1/cluster/rules",
     "/api/v1/cluster/unused-metrics",

@@ -15,9 +15,10 @@ use serde_json::{Value, json};
 use crate::api_state::ApiState;
 
 /// The routes that apply selectors. All others that show data are refused, so a new one shows nothing.
-const ROUTES: [&str; 19] = [
+const ROUTES: [&str; 20] = [
     "/api/v1/alerts",
     "/api/v1/backtest",
+    "/api/v1/cluster/costs",
     "/api/v1/label/{name}/values",
     "/api/v1/labels",
     "/api/v1/metadata",

@@ -1,15 +1,15 @@
 //! Which new series the head takes. All shards of a node share the limits, however the series are divided among them.
 //!
-//! A new series must be within the limits of its metric (`metric_limits`), the memory (`room`, `growth`) and the maximum
+//! A new series must be within its `budgets`, the memory (`room`, `growth`) and the maximum
 //! number of series. `refusals` remembers whose series were not.
 //!
 //! Invariant: `taken` is the number of series in all shards that share the limit. A replay adds the series
 //! that were accepted earlier, even beyond the limit. The report series of scrapes (`up` and others) have
 //! some more room than all others, so that a target whose samples are refused still has `up`.
 
+mod budgets;
 mod growing_labels;
 mod growth;
-mod metric_limits;
 mod refusals;
 mod room;
 #[cfg(test)]
@@ -22,10 +22,10 @@ use koios_model::Labels;
 use koios_model::metadata::REPORT_SERIES;
 
 use crate::types::RejectReason;
+use budgets::BudgetCounts;
+pub use budgets::{SeriesBudget, SeriesBudgets};
 use growth::SourceGrowth;
 pub use growth::SourceKind;
-use metric_limits::MetricCounts;
-pub use metric_limits::MetricLimits;
 pub use refusals::RefusedSource;
 use refusals::RefusedSources;
 pub use room::HEADROOM_BYTES;
@@ -44,7 +44,7 @@ pub struct SeriesLimit {
     max: u64,
     room: SeriesRoom,
     growth: SourceGrowth,
-    metrics: OnceLock<MetricCounts>,
+    budgets: OnceLock<BudgetCounts>,
     refusals: RefusedSources,
 }
 
@@ -57,13 +57,18 @@ impl Default for SeriesLimit {
 impl SeriesLimit {
     /// A limit of `max` series for all shards that share it. Memory limits nothing before the first `tick`.
     pub fn new(max: u64) -> Self {
-        let (taken, room, growth, metrics, refusals) = Default::default();
-        Self { taken, max, room, growth, metrics, refusals }
+        let (taken, room, growth, budgets, refusals) = Default::default();
+        Self { taken, max, room, growth, budgets, refusals }
     }
 
-    /// Sets the limits for each metric. Only the first call counts.
-    pub fn limit_metrics(&self, limits: Box<dyn MetricLimits>) {
-        let _ = self.metrics.set(MetricCounts::new(limits));
+    /// Sets the source of the budgets, which `tick` asks again. Only the first call counts.
+    pub fn set_budgets(&self, budgets: Arc<dyn SeriesBudgets>) {
+        let _ = self.budgets.set(BudgetCounts::new(budgets));
+    }
+
+    /// The budgets of selectors, each with its number of series.
+    pub fn budget_usage(&self) -> Vec<(SeriesBudget, u64)> {
+        self.budgets.get().map(BudgetCounts::usage).unwrap_or_default()
     }
 
     /// Takes the bytes of memory that are available now, and those that the process uses. Call it once a second.
@@ -71,7 +76,7 @@ impl SeriesLimit {
         self.room.measure(available, used);
         self.growth.tick();
         self.refusals.tick();
-        self.metrics.get().into_iter().for_each(MetricCounts::tick);
+        self.budgets.get().into_iter().for_each(BudgetCounts::tick);
     }
 
     /// Maximum number of series.
@@ -111,7 +116,7 @@ impl SeriesLimit {
 
     /// Those whose new series were refused in the last two minutes, the one with most samples first.
     pub fn refused_sources(&self) -> Vec<RefusedSource> {
-        self.refusals.list()
+        self.refusals.list(|series| self.budgets.get()?.refusing_selector(series))
     }
 
     /// Counts samples of new series like `example` that were left out before they came to a shard.
@@ -124,9 +129,13 @@ impl SeriesLimit {
     /// Counts a new series if there is room for it.
     fn try_add(&self, labels: &Labels) -> Result<(), RejectReason> {
         let is_report = REPORT_SERIES.contains(&labels.metric_name());
-        let added = match self.metrics.get().filter(|_| !is_report) {
-            Some(metrics) => metrics.try_add(labels, || self.add_to_head(labels, false)),
-            None => self.add_to_head(labels, is_report),
+        let added = match self.budgets.get() {
+            Some(budgets) if !is_report => budgets.try_add(labels, || self.add_to_head(labels, false)),
+            budgets => {
+                // They are never refused, but they use up the budgets of their selectors.
+                budgets.into_iter().for_each(BudgetCounts::note_change);
+                self.add_to_head(labels, is_report)
+            }
         };
         added.map_err(|(why, source)| {
             self.refusals.add(why, source, labels, 1);
@@ -158,7 +167,7 @@ impl SeriesLimit {
 
     fn remove(&self, series: u64) {
         self.taken.fetch_sub(series, Relaxed);
-        self.metrics.get().into_iter().for_each(MetricCounts::note_removal);
+        self.budgets.get().into_iter().for_each(BudgetCounts::note_change);
     }
 }
 
@@ -183,6 +192,7 @@ impl CountedSeries {
     pub(crate) fn add_known(&mut self) {
         self.limit.taken.fetch_add(1, Relaxed);
         self.limit.room.charge(SERIES_BYTES);
+        self.limit.budgets.get().into_iter().for_each(BudgetCounts::note_change);
         self.count += 1;
     }
 

@@ -32,6 +32,8 @@ pub struct RefusedSource {
     pub labels: Labels,
     /// Of the labels that keep getting new values, the one in which these differ most. `None` if they are all one series.
     pub label: Option<String>,
+    /// The selector of the budget that is used up.
+    pub budget: Option<String>,
     /// Samples that were refused since it is listed.
     pub samples: u64,
 }
@@ -115,10 +117,18 @@ impl RefusedSources {
         self.is_for_memory.store(entries.keys().any(|(why, _)| *why == RejectReason::NoMemory), Relaxed);
     }
 
-    pub fn list(&self) -> Vec<RefusedSource> {
-        let mut sources = Vec::from_iter(self.state.lock().entries.values().map(describe));
-        sources.sort_by(|a, b| (b.samples, &a.labels).cmp(&(a.samples, &b.labels)));
-        sources
+    /// `budget_of` gives the selector of the budget that refuses a series. Of each budget, the largest source is listed.
+    pub fn list(&self, budget_of: impl Fn(&Labels) -> Option<String>) -> Vec<RefusedSource> {
+        let with_example = |entry: &Entry| (describe(entry), entry.examples[0].clone());
+        let mut sources = Vec::from_iter(self.state.lock().entries.values().map(with_example));
+        sources.sort_by(|(a, _), (b, _)| (b.samples, &a.labels).cmp(&(a.samples, &b.labels)));
+        let mut listed = BTreeSet::new();
+        let with_budget = |(source, example): (RefusedSource, Labels)| {
+            let budget = (source.why == RejectReason::MetricLimit).then(|| budget_of(&example)).flatten();
+            let is_first = budget.clone().is_none_or(|selector| listed.insert(selector));
+            is_first.then_some(RefusedSource { budget, ..source })
+        };
+        sources.into_iter().filter_map(with_budget).collect()
     }
 }
 
@@ -136,6 +146,7 @@ fn describe(entry: &Entry) -> RefusedSource {
         kind: entry.kind,
         labels: entry.examples[0].filtered(is_shared),
         label: varying.max_by_key(|(_, values)| values.len()).map(|(name, _)| (*name).to_owned()),
+        budget: None,
         samples: entry.samples,
     }
 }

@@ -133,21 +133,30 @@ fn a_short_lack_of_memory_costs_no_series_and_a_long_one_all_but_up() {
 }
 
 #[test]
-fn a_metric_is_limited_for_the_node_and_for_its_tenant() {
+fn budgets_hold_for_metrics_tenants_and_selectors() {
     struct Limits;
-    impl MetricLimits for Limits {
-        fn of_node(&self) -> u64 {
-            10
+    impl SeriesBudgets for Limits {
+        fn configured(&self) -> Vec<SeriesBudget> {
+            let of_selector = SeriesBudget {
+                selector: Some("a|b".to_owned()),
+                matchers: ["a", "b"].map(|name| vec![Matcher::equal("__name__", name)]).into(),
+                ..of_metrics(7)
+            };
+            vec![of_metrics(10), of_selector]
         }
-        fn of_tenant(&self, tenant: &str) -> u64 {
-            if tenant == "small" { 3 } else { 0 }
+        fn of_tenant(&self, tenant: &str) -> Option<SeriesBudget> {
+            let matchers = vec![vec![Matcher::equal(koios_tenant::STORED_LABEL, tenant)]];
+            (tenant == "small").then(|| SeriesBudget { matchers, ..of_metrics(3) })
         }
         fn count(&self, matchers: &[Matcher]) -> u64 {
             u64::from(matchers.len() == 1)
         }
     }
+    fn of_metrics(max: u64) -> SeriesBudget {
+        SeriesBudget { selector: None, tenant: String::new(), matchers: vec![Vec::new()], max }
+    }
     let node = Node::new();
-    node.0.limit_metrics(Box::new(Limits));
+    node.0.set_budgets(Arc::new(Limits));
     let taken = |tenant, name| node.offer(1, 20, |n| of_target(tenant, "app", "a", name, n));
     assert_eq!(
         [taken("small", "m"), taken("", "m"), taken("", "other"), taken("small", "up")],
@@ -156,4 +165,7 @@ fn a_metric_is_limited_for_the_node_and_for_its_tenant() {
     assert_eq!(node.0.refused(RejectReason::MetricLimit), 17 + 14 + 11);
     node.0.remove(1);
     assert_eq!(taken("small", "m"), 3, "it is counted again");
+    assert_eq!([taken("small", "a"), taken("", "b"), taken("", "a")], [3, 2, 0]);
+    let budgets = Vec::from_iter(node.0.refused_sources().into_iter().filter_map(|source| source.budget));
+    assert_eq!(budgets, ["a|b"]);
 }

@@ -101,7 +101,8 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
     lines.iter().try_for_each(|line| crate::write_line(out, line))
 }
 
-fn separated(row: &[String; 13], separator: char) -> String {
+/// A line of CSV.
+pub(crate) fn separated(row: &[String], separator: char) -> String {
     let cell = |c: &String| {
         if c.contains([separator, '"', '\n', '\r']) {
             format!("\"{}\"", c.replace('"', "\"\""))

@@ -78,7 +78,7 @@ fn checklist(state: &Value, settings: &str, found: &[Finding], lacks_alerts: boo
     if lacks_alerts {
         warn("the alerts for Koios are not loaded", "add the files of deploy/mixin/rules to rule_files");
     }
-    if !is_set("max_series_per_metric:") && !is_set("--tenants.limits-file=") {
+    if !is_set("max_series_per_metric:") && !is_set("series_budgets:") && !is_set("--tenants.limits-file=") {
         warn("one metric can take most of the memory", "set koios.storage.max_series_per_metric");
     }
     let mut findings = or_ok(open, SUBJECT, "the settings follow the checklist".to_owned());

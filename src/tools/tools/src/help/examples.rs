@@ -20,6 +20,7 @@ koios cluster explain --target=web-1:9100
 koios cluster forget koios-3 --url=koios-1
 koios cluster safe-to-stop --url=koios-2 --wait=5m
 koios cluster unused-metrics --url=koios-1
+koios cluster costs team --csv
 koios cluster retention-preview planned.yml
 koios cluster audit --start=7d
 koios cluster audit --action=delete alice

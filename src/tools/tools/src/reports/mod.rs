@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub mod backtest;
+pub mod costs;
 pub mod plan;
 pub mod retention_preview;
 pub mod rewrite;

@@ -133,9 +133,9 @@ impl fmt::Display for Route {
             Self::Trial { series_max } => {
                 write!(f, "all copies are fetched if no node has more than {series_max} series")
             }
-            Self::Pushdown { series } => write!(f, "each of about {series} series is read on one node"),
-            Self::BesideEndpoints { series } => {
-                write!(f, "each of about {series} series is read on one node, while endpoints send theirs")
+            Self::Pushdown { .. } => write!(f, "each series is read on one node"),
+            Self::BesideEndpoints { .. } => {
+                write!(f, "each series is read on one node, while endpoints send theirs")
             }
         }
     }

@@ -1,7 +1,7 @@
 //! `/api/v1/cluster/overview`: all that `/cluster` shows. It has the fields of `/api/v1/cluster`, for each node what that
 //! has reported, and the fields of `koios_status::overview::Overview`.
 
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use koios_model::ErrorCode;
 use koios_status::StatusInput;
 use koios_status::overview::events::{EventFilter, EventLevel, KINDS, TRANSFER_MAX};
@@ -15,6 +15,7 @@ use super::{describe, with_own_state};
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::route_prefix::RoutePrefix;
 
 /// Default number of events.
 const EVENTS: i64 = 20;
@@ -25,8 +26,12 @@ const TIME_MAX: i64 = 230 * 365 * 86_400_000;
 ///
 /// # Errors
 /// `bad_data` for an invalid parameter; `not_found` if there is no such node.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let own = state.clone();
+pub async fn handle(
+    state: web::Data<ApiState>,
+    params: Params,
+    request: HttpRequest,
+) -> Result<HttpResponse, ApiError> {
+    let (own, prefix) = (state.clone(), request.app_data::<RoutePrefix>().map(ToString::to_string));
     let json = with_overview(&state, read_request(&params)?, move |status, overview| {
         let mut data = with_own_state(&own, describe(status));
         if let Some(nodes) = data["nodes"].as_array_mut() {
@@ -36,6 +41,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
             });
         }
         add_fields(&mut data, overview);
+        data["routePrefix"] = prefix.unwrap_or_default().trim_end_matches('/').into();
         data.to_string()
     });
     Ok(success(&json.await?, ResponseNotes::default()))

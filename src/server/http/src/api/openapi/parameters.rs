@@ -12,6 +12,7 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("for[] keep_firing_for[]", "string", "Another duration to try."),
     ("threshold[]", "number", "Another number to try in the comparison of the expression."),
     ("rule", "string", "Name of a rule that the cluster has loaded."),
+    ("rule_index", "integer", "Which of the rules of that name, from 0, in the order of the list of rules."),
     ("relabel_configs", "string", "A list of relabel rules, as YAML."),
     ("merge", "boolean", "Merge series that become equal instead of refusing."),
     ("apply", "boolean", "Make the change. Without it the request is a dry run."),

@@ -81,7 +81,8 @@ pub async fn handle(
     let (frontend, timeout) =
         (state.frontend.clone(), Duration::from_millis(state.querier.limits().timeout_ms));
     let work = async move {
-        let timed = tokio::time::timeout(timeout, run(frontend, backtest, request, caller)).await;
+        let work = run(frontend.clone(), backtest, request.clone(), caller.clone());
+        let timed = tokio::time::timeout(timeout, frontend.run_backtest(&request, caller, work)).await;
         timed.unwrap_or_else(|_| Err(QueryError::Timeout.into()))
     };
     let (data, more) = state.run_on_network(work).await?;
@@ -99,6 +100,16 @@ async fn loaded_rule(state: &ApiState, params: &Params) -> Result<(GroupReport, 
     };
     let (groups, _) = super::fetch(state, params, wanted).await?;
     let rules = Vec::from_iter(groups.iter().flat_map(|g| g.rules.iter().map(move |r| (g, r))));
+    if let Some(index) = params.first("rule_index") {
+        let why = || {
+            invalid(
+                "rule_index",
+                &format!("give a number below {}, that of the rules of this name", rules.len()),
+            )
+        };
+        let (group, rule) = index.parse().ok().and_then(|at: usize| rules.get(at)).ok_or_else(why)?;
+        return Ok(((*group).clone(), (*rule).clone()));
+    }
     let queries = BTreeSet::from_iter(rules.iter().map(|(_, rule)| rule.query.as_str()));
     if queries.len() > 1 && params.first("query").is_none() {
         let all = Vec::from_iter(queries).join("; ");

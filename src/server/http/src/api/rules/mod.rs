@@ -9,6 +9,7 @@ pub mod stored;
 use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
+use koios_peer_calls::rule_reports::AlertReport;
 use koios_peer_calls::rule_reports::{GroupReport, RuleKind};
 use koios_proto::thanos::RulesRequest;
 use koios_proto::thanos::rules_request::Type;
@@ -109,13 +110,21 @@ fn page(params: &Params) -> Result<(Option<usize>, Option<String>), ApiError> {
 /// # Errors
 /// `internal` if the task panicked.
 pub async fn alerts(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+    let (alerts, warnings) = fetch_alerts(&state, &params).await?;
+    large_success(move || BTreeMap::from([("alerts", alerts)]), warnings).await
+}
+
+/// The alerts of all nodes and endpoints that the tenant of a request may see, and warnings.
+pub(super) async fn fetch_alerts(
+    state: &ApiState,
+    params: &Params,
+) -> Result<(Vec<AlertReport>, Vec<String>), ApiError> {
     let resource = RulesRequest { r#type: Type::Alert.into(), ..RulesRequest::default() };
-    let resources = state.api_resources().for_request(&params);
+    let resources = state.api_resources().for_request(params);
     let found = async move { resources.rule_groups(&resource, &[], GroupDetail::Alerts, true).await };
     let found = state.run_on_network(found).await?;
     let rules = found.found.into_iter().flat_map(|group| group.rules);
-    let alerts = rules.filter_map(|rule| rule.alerts?).flatten();
-    large_success(move || BTreeMap::from([("alerts", Vec::from_iter(alerts))]), found.warnings).await
+    Ok((rules.filter_map(|rule| rule.alerts?).flatten().collect(), found.warnings))
 }
 
 /// Answers `/cluster/rules`: who evaluates each group, and which files could not be loaded.

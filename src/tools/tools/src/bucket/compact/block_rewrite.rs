@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use clap::Args;
 use koios_block::Interval;
-use koios_bucket_compaction::retention_list::parse_any_selector;
-use koios_bucket_compaction::retention_preview::open_index;
+use koios_bucket_compaction::index_sample::open_index;
 use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
 use koios_compact::coordination::cleanup::find_replacement;
 use koios_compact::series_changes::{LaterChanges, SeriesRewrite};
 use koios_model::{BlockId, Labels, MatchType, Matcher, SystemClock};
 use koios_objstore::Bucket;
+use koios_promql::parse_any_selector;
 use koios_store::BlockPool;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 
