@@ -43,7 +43,11 @@ async fn answers(name: &str, root: &Path, expected: &str, step: usize) {
     node.ready().await;
     let all = cases(&shared("fixtures").join(expected));
     assert!(all.len() > 150);
-    let cases: Vec<Value> = all.into_iter().step_by(step).collect();
+    let mut cases: Vec<Value> = all.into_iter().step_by(step).collect();
+    cases
+        .iter_mut()
+        .filter(|_| name == "deduplicated")
+        .for_each(koios_cluster_tests::recorded::count_the_reset);
     let wrong = differing(&node.api(), &cases).await;
     assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
 }

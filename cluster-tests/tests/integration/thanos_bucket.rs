@@ -46,6 +46,16 @@ async fn a_sample_of_the_bucket_answers_what_thanos_answered() {
     assert_eq!(cases.len(), 55);
     let wrong = differing(&node.api(), &cases).await;
     assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
+    // Where the resolution is left to Koios, changes are counted in raw samples, or the answer warns.
+    let case = cases.iter().find(|case| case["params"]["query"] == "changes(demo_up[6h])").expect("the case");
+    let [start, end] = ["start", "end"].map(|name| case["params"][name].to_string().replace('"', ""));
+    let ask = async |resolution| {
+        let range = [("query", "changes(demo_up[6h])"), ("start", &start), ("end", &end), ("step", "6h")];
+        let params = [&range[..], &[("max_source_resolution", resolution)]].concat();
+        node.api().get("/api/v1/query_range", &params).await.expect("an answer")
+    };
+    let (chosen, raw) = (ask("auto").await, ask("0s").await);
+    assert!(chosen.0 == 200 && chosen == raw, "{chosen:?} {raw:?}");
 }
 
 /// Where requests take long, only one case in this many is tested; all of them with `KOIOS_TEST_ALL_CASES`.

@@ -16,10 +16,11 @@ use crate::coordinator::tenants::check_query_length;
 use crate::request::error::QueryError;
 use crate::request::missing_range::MissingRange;
 use crate::request::pending_requests::PendingRequests;
-use crate::request::query_options::QueryOptions;
+use crate::request::query_options::{MaxResolution, QueryOptions};
 use crate::request::query_trace::QueryTrace;
 use crate::request::spared_nodes::SparedNodes;
 use crate::request::thresholds::Work;
+use crate::samples::sample_reader::counts_events;
 
 /// A query that was parsed and planned.
 #[derive(Debug)]
@@ -167,6 +168,10 @@ impl Querier {
         };
         let is_quick = koios_promql::is_quick_to_parse(&request.query);
         let (plan, expr) = if is_quick { read()? } else { self.run_on_pool(read).await?? };
+        // A resolution that the request names is obeyed, as in Thanos.
+        let is_chosen_here = !matches!(request.options.resolution, MaxResolution::Fixed(_));
+        let resolution_ms =
+            if is_chosen_here && plan.selects().iter().any(counts_events) { 0 } else { resolution_ms };
         let matchers = plan.selects().iter().flat_map(|select| &select.matchers);
         request.options.site_labels =
             self.site_labels(&request.options, matchers.clone(), |name| expr.names_label(name));

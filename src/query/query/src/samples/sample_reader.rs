@@ -33,8 +33,10 @@ const SLOPES: [&str; 9] = [
     "double_exponential_smoothing",
 ];
 
-/// Functions that count events between single samples, of which downsampled data keeps nothing.
-const EVENTS: [&str; 2] = ["resets", "changes"];
+/// Whether a select counts events between single samples, of which downsampled data keeps nothing.
+pub(crate) fn counts_events(select: &Select) -> bool {
+    matches!(select.hints.func.as_str(), "resets" | "changes")
+}
 
 /// How one select reads series.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -119,7 +121,6 @@ fn coarsest_usable(select: &Select) -> i64 {
 
 /// The resolution that a select prefers, if the query allows `max_ms`.
 pub fn resolution_of(select: &Select, max_ms: i64) -> i64 {
-    let max_ms = if EVENTS.contains(&select.hints.func.as_str()) { 0 } else { max_ms };
     let is_slope = SLOPES.contains(&select.hints.func.as_str());
     max_ms.min(if is_slope { coarsest_usable(select) } else { i64::MAX }).max(PREFER_RAW)
 }
@@ -129,7 +130,7 @@ pub fn resolution_of(select: &Select, max_ms: i64) -> i64 {
 pub(crate) fn resolution_warning(select: &Select, found_ms: i64, is_explicit: bool) -> Option<String> {
     let (found, func) = (format_duration(found_ms), &select.hints.func);
     let cause = format!("for some of the requested time only samples downsampled to {found} are left");
-    if EVENTS.contains(&func.as_str()) {
+    if counts_events(select) {
         return Some(format!("{cause}. They do not show the {func} of that time, so {func}() is too low"));
     }
     if found_ms <= coarsest_usable(select) {
@@ -247,7 +248,6 @@ mod tests {
         assert!(of("max_over_time(x[5m])").unwrap().ends_with("Use [1h] or more"));
         assert_eq!((of("rate(x[2h])"), of("max_over_time(x[1h])"), of("x")), (None, None, None));
         assert!(of("resets(x[7d])").unwrap().ends_with("resets() is too low"));
-        assert_eq!(resolution_of(&select("resets(x[7d])"), HOUR), PREFER_RAW);
         assert!(resolution_warning(&select("x"), HOUR, true).unwrap().contains("max_source_resolution"));
     }
 }
