@@ -82,8 +82,6 @@ UNJUDGED = re.compile(
             r"(?=.*\((-?Inf|NaN)\))\(.*(rpc_seconds|queue_seconds|shifting)",
             # It sorts NaN first. Prometheus 3.14 returns NaN, as Koios does.
             r"mad_over_time\(.*odd_value",
-            # Koios does not evaluate the operand, so that cannot fail.
-            r"(topk|bottomk|limit\w+) ?(\w+ \([^)]*\))? ?\(0,",
         ]
     )
 )
